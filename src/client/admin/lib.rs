@@ -183,13 +183,13 @@ impl Admin {
         let error_code = &error_code;
         let last_response = parking_lot::Mutex::new(None);
         let network = &self.network;
-        let slot = &last_response;
+        let last_response_slot = &last_response;
 
         let result = offsets::retrying(network, self.timeout, || async move {
             let response = self.call_once(request).await?;
             match error_code(&response).filter(|code| code.retriable()) {
                 Some(code) => {
-                    *slot.lock() = Some(response);
+                    *last_response_slot.lock() = Some(response);
                     Err(ClientError::kafka(code, R::KEY.name()))
                 }
                 None => Ok(response),

@@ -252,8 +252,8 @@ impl Admin {
 /// running. Voters that are down are removed first, because that strengthens the majority.
 fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId]) -> Vec<(QuorumReplica, VoterChange)> {
     // Fetch times come from the leader's clock, so compare them with each other and not with the local time.
-    let newest = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
-    let is_recent = |fetch: i64| newest - fetch < VOTER_TIMEOUT.as_millis() as i64;
+    let newest_fetch = quorum.voters.iter().filter_map(|voter| voter.last_fetch).max().unwrap_or(0);
+    let is_recent = |fetch: i64| newest_fetch - fetch < VOTER_TIMEOUT.as_millis() as i64;
     let is_running = |voter: &QuorumReplica| {
         voter.id == quorum.leader || voter.last_fetch.is_some_and(is_recent) && !fenced.contains(&voter.id)
     };
@@ -264,13 +264,13 @@ fn plan_votes(quorum: &QuorumDescription, leaving: &[NodeId], fenced: &[NodeId])
     let mut voters: Vec<_> = quorum.voters.iter().collect();
     let mut changes = Vec::new();
     for voter in leaving_voters {
-        let others: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();
-        let vote = if others.is_empty() {
+        let remaining_voters: Vec<_> = voters.iter().copied().filter(|other| other.id != voter.id).collect();
+        let vote = if remaining_voters.is_empty() {
             VoterChange::Kept("it is the only voter: add another one first")
-        } else if others.iter().filter(|other| is_running(other)).count() * 2 <= others.len() {
+        } else if remaining_voters.iter().filter(|other| is_running(other)).count() * 2 <= remaining_voters.len() {
             VoterChange::Kept(NO_MAJORITY)
         } else {
-            voters = others;
+            voters = remaining_voters;
             VoterChange::Removed(voters.iter().map(|voter| voter.id).collect())
         };
         changes.push((voter.clone(), vote));

@@ -146,12 +146,12 @@ impl Admin {
 }
 
 fn quorum(partition: PartitionQuorum) -> QuorumDescription {
-    let known = |number: i64| Some(number).filter(|number| *number >= 0);
+    let if_known = |number: i64| Some(number).filter(|number| *number >= 0);
     let replica = |replica: ReplicaState| QuorumReplica {
         id: replica.replica_id,
         directory_id: replica.replica_directory_id,
-        log_end_offset: known(replica.log_end_offset),
-        last_fetch: known(replica.last_fetch_timestamp),
+        log_end_offset: if_known(replica.log_end_offset),
+        last_fetch: if_known(replica.last_fetch_timestamp),
     };
     QuorumDescription {
         leader: partition.leader_id,

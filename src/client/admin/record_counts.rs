@@ -259,8 +259,8 @@ impl<'a> LeaderCounter<'a> {
         self.network.connector().clock.monotonic()
     }
 
-    /// Counts one leader's ranges. Probes each range first, and skips the download of ranges that appear to be both
-    /// large and free of gaps and transactions, because their offsets already give the count.
+    /// Counts one leader's ranges. Probes each range first, and skips those that appear both too large to finish and
+    /// free of gaps and transactions, because their offset difference is then probably the count.
     async fn count(mut self, mut ranges: Vec<CountedRange>) {
         let limits = self.limits;
         let probes = ranges.iter().map(|range| limits.probe_bytes.saturating_sub(range.counts.bytes)).collect();
@@ -274,11 +274,11 @@ impl<'a> LeaderCounter<'a> {
 
         // Confirm the size estimate on the range with the most progress, which an earlier call may already have
         // downloaded.
-        let Some(first) = oversized.iter_mut().max_by_key(|range| range.counts.bytes) else { return };
-        let earlier_bytes = first.counts.bytes.saturating_sub(first.fetched_bytes);
-        let confirmation = limits.bytes_per_range.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
-        self.download(std::slice::from_mut(first), confirmation, deadline).await;
-        let is_confirmed = first.is_unfinished() && first.plain_bytes_left().is_some();
+        let Some(sample) = oversized.iter_mut().max_by_key(|range| range.counts.bytes) else { return };
+        let earlier_bytes = sample.counts.bytes.saturating_sub(sample.fetched_bytes);
+        let confirmation_bytes = limits.bytes_per_range.min(CONFIRMATION_BYTES).saturating_sub(earlier_bytes);
+        self.download(std::slice::from_mut(sample), confirmation_bytes, deadline).await;
+        let is_confirmed = sample.is_unfinished() && sample.plain_bytes_left().is_some();
         if !is_confirmed {
             self.download(&mut oversized, limits.bytes_per_range, deadline).await;
         }
@@ -318,9 +318,10 @@ impl<'a> LeaderCounter<'a> {
         let mut scheduler = FetchScheduler::new(self.network.clone(), unread, self.options);
         while let Ok(Some((index, chunk))) = scheduler.next().await {
             let range = &mut ranges[index];
+            let (_, _, range_start) = range.key;
             if !range.has_failed
                 && let Ok(chunk) = chunk
-                && range.counts.add(&chunk, range.key.2).is_ok()
+                && range.counts.add(&chunk, range_start).is_ok()
             {
                 bytes += chunk.batches.len();
                 range.fetched_bytes += chunk.batches.len();
@@ -374,14 +375,14 @@ impl Admin {
         let view = self.network.view();
         let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
         let is_countable = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
-        let has_kept_result =
+        let has_cached_count =
             |range: &&OffsetRange| self.record_count_cache.get(&key(range), range.2).next_offset > range.1;
         // A cached count is valid only if its topic is not compacted, which has yet to be checked for these topics.
-        let mut unverified: BTreeSet<String> =
-            ranges.iter().filter(is_countable).filter(has_kept_result).map(|range| range.0.topic.clone()).collect();
+        let mut unverified_topics: BTreeSet<String> =
+            ranges.iter().filter(is_countable).filter(has_cached_count).map(|range| range.0.topic.clone()).collect();
 
         let counting = Box::pin(async {
-            self.discard_compacted_counts(&mut unverified).await;
+            self.discard_compacted_counts(&mut unverified_topics).await;
             let mut unfinished: Vec<(RecordCountCacheKey, Offset)> =
                 ranges.iter().filter(is_countable).map(|range| (key(range), range.2)).collect();
             unfinished.retain(|(key, end)| self.record_count_cache.get(key, *end).next_offset < *end);
@@ -409,7 +410,7 @@ impl Admin {
             };
             RecordCount {
                 records: known.counter.total() + (end - known.next_offset).max(0),
-                is_exact: known.next_offset >= *end && !unverified.contains(&partition.topic),
+                is_exact: known.next_offset >= *end && !unverified_topics.contains(&partition.topic),
             }
         };
         ranges.iter().map(count).collect()

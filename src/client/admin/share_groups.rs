@@ -81,7 +81,7 @@ impl Admin {
     /// # Errors
     /// Fails if the coordinator returns an error, such as GROUP_ID_NOT_FOUND if the share group does not exist.
     pub async fn share_group_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
-        let mut jobs = self.stored_jobs(id).await?;
+        let mut jobs = self.backlogs_from_coordinator(id).await?;
         tokio::select! {
             () = self.count_jobs(id, &mut jobs) => {}
             () = self.network.connector().clock.sleep(COUNT_TIMEOUT) => {}
@@ -94,11 +94,16 @@ impl Admin {
     /// # Errors
     /// Fails if the coordinator returns an error for the group or for any partition.
     pub async fn share_start_offsets(&self, id: &str) -> Result<BTreeMap<TopicPartition, Offset>> {
-        Ok(self.stored_jobs(id).await?.into_iter().map(|(partition, jobs)| (partition, jobs.start)).collect())
+        Ok(self
+            .backlogs_from_coordinator(id)
+            .await?
+            .into_iter()
+            .map(|(partition, jobs)| (partition, jobs.start))
+            .collect())
     }
 
     /// Returns the start offsets and lag reported by the group coordinator.
-    async fn stored_jobs(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
+    async fn backlogs_from_coordinator(&self, id: &str) -> Result<HashMap<TopicPartition, SharePartitionBacklog>> {
         let group = DescribeShareGroupOffsetsRequestGroup { group_id: id.into(), ..Default::default() };
         let request = DescribeShareGroupOffsetsRequest { groups: vec![group] };
         offsets::retrying(&self.network, self.timeout, || async {

@@ -50,20 +50,21 @@ impl Admin {
             return Ok(Vec::new());
         };
 
-        let edges = bucket_boundaries(from, to, count);
+        let boundaries = bucket_boundaries(from, to, count);
         // The outer boundaries are the start and end offsets, so only the inner ones need a lookup.
-        let inner = edges.get(1..edges.len() - 1).unwrap_or_default();
-        let looked_up = futures_util::future::try_join_all(inner.iter().map(|edge| look_up(*edge))).await?;
+        let inner_boundaries = boundaries.get(1..boundaries.len() - 1).unwrap_or_default();
+        let looked_up =
+            futures_util::future::try_join_all(inner_boundaries.iter().map(|boundary| look_up(*boundary))).await?;
 
-        let offset_at = |name: &TopicPartition, edge: usize| -> Offset {
+        let offset_at = |name: &TopicPartition, boundary: usize| -> Offset {
             let offset_in = |offsets: &ListedOffsets| offsets.get(name).map_or(-1, |listed| listed.offset);
             let start = offset_in(&starts).max(0);
             let end = offset_in(&ends).max(0);
-            match edge {
+            match boundary {
                 0 => start,
-                edge if edge + 1 == edges.len() => end,
+                boundary if boundary + 1 == boundaries.len() => end,
                 // No record is at or after this boundary, so use the end offset.
-                edge => match offset_in(&looked_up[edge - 1]) {
+                boundary => match offset_in(&looked_up[boundary - 1]) {
                     -1 => end,
                     offset => offset.clamp(start, end.max(start)),
                 },
@@ -71,9 +72,9 @@ impl Admin {
         };
 
         let mut buckets = Vec::new();
-        for (span, bounds) in edges.windows(2).enumerate() {
+        for (bucket, bounds) in boundaries.windows(2).enumerate() {
             let records =
-                partitions.iter().map(|name| (offset_at(name, span + 1) - offset_at(name, span)).max(0)).sum();
+                partitions.iter().map(|name| (offset_at(name, bucket + 1) - offset_at(name, bucket)).max(0)).sum();
             buckets.push(TimeBucketRecordCount { start: bounds[0], end: bounds[1], records });
         }
         Ok(buckets)

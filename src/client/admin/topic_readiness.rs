@@ -26,7 +26,7 @@ impl Admin {
     pub fn until_usable<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let problem = tokio::select! {
-                result = self.try_topics(names) => result.err().map(|error| error.to_string()),
+                result = self.wait_for_topics_to_be_served(names) => result.err().map(|error| error.to_string()),
                 () = self.network.connector().clock.sleep(READINESS_TIMEOUT) => Some(format!("no response within {READINESS_TIMEOUT:?}")),
             };
             if let Some(problem) = problem {
@@ -37,7 +37,7 @@ impl Admin {
 
     /// Waits until every running broker lists the topics, and then checks that their leaders respond to an offset
     /// lookup.
-    async fn try_topics(&self, names: &[String]) -> Result<()> {
+    async fn wait_for_topics_to_be_served(&self, names: &[String]) -> Result<()> {
         if names.is_empty() {
             return Ok(());
         }

@@ -19,7 +19,7 @@ use super::{Admin, PerItemResults, item_result, missing_item_error};
 use crate::{ClientError, Result, offsets};
 
 /// The first version of DeleteTopics that accepts topics by name or id.
-const DELETE_BY_STATE: i16 = 6;
+const TOPIC_STRUCTS_MIN_VERSION: i16 = 6;
 
 /// A topic to create.
 #[derive(Debug, Clone, Default)]
@@ -133,7 +133,8 @@ impl Admin {
     }
 
     async fn try_delete_topics(&self, names: &[String]) -> Result<PerItemResults<String, ()>> {
-        let has_topic_structs = self.network.any_connection().await?.version(ApiKey::DeleteTopics)? >= DELETE_BY_STATE;
+        let has_topic_structs =
+            self.network.any_connection().await?.version(ApiKey::DeleteTopics)? >= TOPIC_STRUCTS_MIN_VERSION;
         let request = DeleteTopicsRequest {
             topics: if has_topic_structs {
                 names.iter().map(|name| DeleteTopicState { name: Some(name.into()), topic_id: Uuid::ZERO }).collect()

@@ -14,7 +14,7 @@ use crate::network::{BrokerConnectionPurpose, NetworkClient};
 use crate::offsets::local_start;
 
 /// The first version of Fetch that identifies topics by id.
-const TOPIC_IDS: i16 = 13;
+const TOPIC_IDS_MIN_VERSION: i16 = 13;
 /// How long a broker may wait for records before it responds.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
@@ -66,7 +66,7 @@ impl LeaderFetch<'_> {
         let mut version = connection.version(ApiKey::Fetch)?;
         // Newer versions identify topics only by id, so an unknown id requires a version that uses names.
         if request.topics.iter().any(|topic| topic.topic_id.is_zero()) {
-            version = version.min(TOPIC_IDS - 1);
+            version = version.min(TOPIC_IDS_MIN_VERSION - 1);
         }
 
         let timeout = self.timeout.min(network.config().request_timeout) + MAX_WAIT;
@@ -87,7 +87,7 @@ impl LeaderFetch<'_> {
         let names: HashMap<_, _> = request.topics.iter().map(|topic| (topic.topic_id, &*topic.topic)).collect();
         let mut by_partition = HashMap::new();
         for topic in response.responses {
-            let name = if version >= TOPIC_IDS {
+            let name = if version >= TOPIC_IDS_MIN_VERSION {
                 names.get(&topic.topic_id).copied().unwrap_or_default()
             } else {
                 &*topic.topic

@@ -405,12 +405,12 @@ impl NetworkClient {
         address: &HostPort,
         advertised: Option<NodeId>,
     ) -> Result<Arc<Connection>> {
-        let mut attempt = slot.backoff.lock().await;
+        let mut backoff_state = slot.backoff.lock().await;
         if let Some(connection) = slot.open() {
             return Ok(connection);
         }
 
-        let backoff = attempt.not_before.saturating_sub(self.connector.clock.monotonic());
+        let backoff = backoff_state.not_before.saturating_sub(self.connector.clock.monotonic());
         if !backoff.is_zero() {
             self.connector.clock.sleep(backoff).await;
         }
@@ -430,15 +430,16 @@ impl NetworkClient {
         match opened {
             Ok(connection) => {
                 self.has_connected.store(true, Ordering::Relaxed);
-                attempt.failures = 0;
+                backoff_state.failures = 0;
                 self.connection_errors.record_recovery(&name);
                 *slot.connection.write() = Some(connection.clone());
                 Ok(connection)
             }
             Err(error) => {
                 let error = if self.has_connected.load(Ordering::Relaxed) { error } else { error.at_first_contact() };
-                attempt.failures += 1;
-                attempt.not_before = self.connector.clock.monotonic() + self.config.reconnect.after(attempt.failures);
+                backoff_state.failures += 1;
+                backoff_state.not_before =
+                    self.connector.clock.monotonic() + self.config.reconnect.after(backoff_state.failures);
                 self.record_error(&name, &error);
                 Err(error)
             }
@@ -559,8 +560,8 @@ impl NetworkClient {
         self.topic_with_missing_timeout(name, create, within, within).await
     }
 
-    /// Like [`NetworkClient::topic`], but gives up after `missing` if the cluster reports that the topic does not
-    /// exist.
+    /// Like [`NetworkClient::topic`], but gives up after `missing_timeout` if the cluster reports that the topic does
+    /// not exist.
     ///
     /// # Errors
     /// The errors of [`NetworkClient::topic`].
@@ -569,7 +570,7 @@ impl NetworkClient {
         name: &'a Arc<str>,
         create: bool,
         within: Duration,
-        missing: Duration,
+        missing_timeout: Duration,
     ) -> BoxFuture<'a, Result<Arc<CachedTopicMetadata>>> {
         Box::pin(async move {
             if let Some(topic) = self.view().topics.get(name) {
@@ -607,7 +608,7 @@ impl NetworkClient {
 
                 failures += 1;
                 let backoff = self.config.retry.after(failures);
-                let timeout = if error.is_missing_topic() { missing.min(within) } else { within };
+                let timeout = if error.is_missing_topic() { missing_timeout.min(within) } else { within };
                 if !error.retriable() || clock.monotonic() + backoff >= started_at + timeout {
                     return Err(error);
                 }

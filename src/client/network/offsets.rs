@@ -283,13 +283,13 @@ async fn list_offsets_once(
     failure.map_or(Ok(()), Err)
 }
 
-/// Looks up each partition's offset once, without retries, and passes each leader's results to `answered` as they
+/// Looks up each partition's offset once, without retries, and passes each leader's results to `on_results` as they
 /// arrive. A missing or unresponsive leader therefore does not delay other partitions.
 pub fn list_offsets_each<'a>(
     network: &'a NetworkClient,
     wanted: &'a [(TopicPartition, Timestamp)],
     read_committed: bool,
-    mut answered: impl FnMut(Vec<(TopicPartition, Result<ListedOffset>)>) + Send + 'a,
+    mut on_results: impl FnMut(Vec<(TopicPartition, Result<ListedOffset>)>) + Send + 'a,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let view = network.view();
@@ -312,7 +312,7 @@ pub fn list_offsets_each<'a>(
                 timestamp: *timestamp,
             });
         }
-        answered(leaderless);
+        on_results(leaderless);
 
         let calls = requests.into_iter().map(|(leader, topics)| async move {
             let mut names = Vec::new();
@@ -328,8 +328,8 @@ pub fn list_offsets_each<'a>(
         let mut calls: FuturesUnordered<_> = calls.collect();
         while let Some((names, result)) = calls.next().await {
             match result {
-                Ok(response) => answered(listed_offsets(response)),
-                Err(error) => answered(names.into_iter().map(|name| (name, Err(error.clone()))).collect()),
+                Ok(response) => on_results(listed_offsets(response)),
+                Err(error) => on_results(names.into_iter().map(|name| (name, Err(error.clone()))).collect()),
             }
         }
     })

@@ -46,14 +46,14 @@ impl<'a> ReassignmentExecutor<'a> {
         ReassignmentExecutor { admin, options, progress: ReassignmentProgress::default() }
     }
 
-    /// Executes `moves`, whose first entries are the moves already in progress in `survey`. Returns `false` if any move
-    /// was skipped.
+    /// Executes `moves`, whose first entries are the moves already in progress in `cluster_model`. Returns `false` if
+    /// any move was skipped.
     ///
     /// A move is skipped if its topic was deleted, or if the partition's replication factor has changed since planning
     /// and `factor_change` does not allow that.
     pub(super) async fn run(
         &mut self,
-        survey: &BalancerClusterModel,
+        cluster_model: &BalancerClusterModel,
         moves: &[PartitionMove],
         factor_change: ReplicationFactorChange,
     ) -> Result<bool> {
@@ -62,27 +62,27 @@ impl<'a> ReassignmentExecutor<'a> {
         self.progress.bytes =
             moves.iter().fold(self.progress.bytes, |sum, partition_move| sum.saturating_add(partition_move.bytes));
 
-        if !survey.moves_to_cancel.is_empty() {
-            let cancelled: Vec<_> = survey.moves_to_cancel.iter().map(|partition| (partition.clone(), None)).collect();
+        if !cluster_model.moves_to_cancel.is_empty() {
+            let cancelled: Vec<_> =
+                cluster_model.moves_to_cancel.iter().map(|partition| (partition.clone(), None)).collect();
             let ended_codes = [ErrorCode::NO_REASSIGNMENT_IN_PROGRESS, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
             skipped_items(self.admin.alter_reassignments(&cancelled).await?, &ended_codes)?;
         }
 
-        let (resumed, new) = moves.split_at(survey.ongoing_moves.len());
+        let (resumed, new) = moves.split_at(cluster_model.ongoing_moves.len());
         if !resumed.is_empty() {
             self.throttle(&[]).await?;
             self.wait_for_moves(0, &mut resumed.iter().collect()).await?;
         }
 
-        // `started` holds the moves that are still running, and `submitted` every move that the controller accepted.
-        let mut waiting = new.iter().peekable();
-        let mut started = Vec::new();
+        let mut unsubmitted = new.iter().peekable();
+        let mut in_progress = Vec::new();
         let mut submitted = Vec::new();
-        while waiting.peek().is_some() {
+        while unsubmitted.peek().is_some() {
             let mut batch = Vec::new();
-            let mut copying = started.len();
+            let mut copying = in_progress.len();
             while let Some(next) =
-                waiting.next_if(|_| copying < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
+                unsubmitted.next_if(|_| copying < MAX_CONCURRENT_MOVES && batch.len() < MAX_PARTITIONS_PER_REQUEST)
             {
                 // Only a move that adds a replica copies data, so only such a move counts against the limit.
                 copying += usize::from(next.after.iter().any(|id| !next.before.contains(id)));
@@ -92,18 +92,18 @@ impl<'a> ReassignmentExecutor<'a> {
             // Refresh the metadata to skip topics that were deleted or recreated since planning.
             self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
-            batch.retain(|partition_move| survey.is_same_topic(&partition_move.partition, &view));
+            batch.retain(|partition_move| cluster_model.is_same_topic(&partition_move.partition, &view));
 
             let skipped = self.start(&batch, may_change_factor).await?;
             batch.retain(|partition_move| !skipped.contains(&partition_move.partition));
-            started.extend_from_slice(&batch);
+            in_progress.extend_from_slice(&batch);
             submitted.extend(batch);
             // Start the next batch once half of the slots are free, so that one slow move does not hold up the rest.
-            self.wait_for_moves(MAX_CONCURRENT_MOVES / 2, &mut started).await?;
+            self.wait_for_moves(MAX_CONCURRENT_MOVES / 2, &mut in_progress).await?;
         }
 
-        self.wait_for_moves(0, &mut started).await?;
-        self.wait_for_target_replicas(survey, &submitted).await?;
+        self.wait_for_moves(0, &mut in_progress).await?;
+        self.wait_for_target_replicas(cluster_model, &submitted).await?;
         Ok(submitted.len() == new.len())
     }
 
@@ -169,13 +169,17 @@ impl<'a> ReassignmentExecutor<'a> {
 
     /// Waits until the metadata shows the target replicas of all `moves`. Fails on timeout, as when another client has
     /// cancelled a move.
-    async fn wait_for_target_replicas(&self, survey: &BalancerClusterModel, moves: &[&PartitionMove]) -> Result<()> {
+    async fn wait_for_target_replicas(
+        &self,
+        cluster_model: &BalancerClusterModel,
+        moves: &[&PartitionMove],
+    ) -> Result<()> {
         let clock = &self.admin.network.connector().clock;
         let deadline = clock.monotonic() + METADATA_LAG_TIMEOUT;
         loop {
             self.admin.list_all_topics().await?;
             let view = self.admin.network.view();
-            let mut surviving = moves.iter().filter(|planned| survey.is_same_topic(&planned.partition, &view));
+            let mut surviving = moves.iter().filter(|planned| cluster_model.is_same_topic(&planned.partition, &view));
             let mismatch = surviving.find_map(|planned| {
                 let PartitionMove { partition, after, .. } = planned;
                 let replicas = &view.partition(&partition.topic, partition.partition)?.replicas;
@@ -201,7 +205,7 @@ impl<'a> ReassignmentExecutor<'a> {
     pub(super) async fn elect_preferred(&self, among: Option<&[PartitionMove]>) -> Result<()> {
         let among: Option<BTreeSet<&TopicPartition>> =
             among.map(|moves| moves.iter().map(|partition_move| &partition_move.partition).collect());
-        let mut due = Vec::new();
+        let mut to_elect = Vec::new();
         for topic in self.admin.list_all_topics().await? {
             for (index, view) in (0..).zip(&topic.partitions) {
                 let preferred_can_lead = view
@@ -209,13 +213,13 @@ impl<'a> ReassignmentExecutor<'a> {
                     .first()
                     .is_some_and(|preferred| view.leader != Some(*preferred) && view.isr.contains(preferred));
                 if preferred_can_lead {
-                    due.push(TopicPartition::new(&*topic.name, index));
+                    to_elect.push(TopicPartition::new(&*topic.name, index));
                 }
             }
         }
 
-        due.retain(|partition| among.as_ref().is_none_or(|among| among.contains(partition)));
-        for chunk in due.chunks(MAX_PARTITIONS_PER_REQUEST) {
+        to_elect.retain(|partition| among.as_ref().is_none_or(|among| among.contains(partition)));
+        for chunk in to_elect.chunks(MAX_PARTITIONS_PER_REQUEST) {
             self.elect(chunk).await?;
         }
         Ok(())

@@ -44,8 +44,8 @@ impl BalancerClusterModel {
 
     /// Reads the brokers, partitions and reassignments that planning needs. `leaving` lists the brokers to drain.
     async fn read(admin: &Admin, leaving: &[NodeId]) -> Result<BalancerClusterModel> {
-        let mut survey = BalancerClusterModel::default();
-        let mut sizes = survey.read_brokers(admin, leaving).await?;
+        let mut cluster_model = BalancerClusterModel::default();
+        let mut sizes = cluster_model.read_brokers(admin, leaving).await?;
 
         // The metadata of a moving partition lists both its old and its new replicas, so it must be read together with
         // the reassignments.
@@ -59,7 +59,7 @@ impl BalancerClusterModel {
         };
 
         for topic in &topics {
-            survey.topic_ids.insert(topic.name.to_string(), topic.id);
+            cluster_model.topic_ids.insert(topic.name.to_string(), topic.id);
             for (index, view) in (0..).zip(&topic.partitions) {
                 let name = TopicPartition::new(&*topic.name, index);
                 let mut replicas = view.replicas.clone();
@@ -72,46 +72,46 @@ impl BalancerClusterModel {
                     replicas =
                         reassignment.replicas.iter().copied().filter(|id| !reassignment.adding.contains(id)).collect();
                     if target.iter().any(|id| leaving.contains(id)) {
-                        survey.moves_to_cancel.push(name.clone());
+                        cluster_model.moves_to_cancel.push(name.clone());
                     } else {
                         let before = std::mem::replace(&mut replicas, target.clone());
-                        survey.ongoing_moves.push(PartitionMove::new(name.clone(), before, target, bytes));
+                        cluster_model.ongoing_moves.push(PartitionMove::new(name.clone(), before, target, bytes));
                     }
                 }
 
                 if view.leader.is_none() {
-                    survey.leaderless_indexes.push(survey.partition_names.len());
+                    cluster_model.leaderless_indexes.push(cluster_model.partition_names.len());
                 }
-                survey.partitions.push(BalancerPartition { replicas, bytes });
-                survey.partition_names.push(name);
+                cluster_model.partitions.push(BalancerPartition { replicas, bytes });
+                cluster_model.partition_names.push(name);
             }
         }
 
         // The remaining sizes belong to partitions that are on disk but not in this user's metadata.
-        survey.hidden_topics = sizes.into_keys().map(|name| name.topic).collect();
-        survey.hidden_topics.remove("__cluster_metadata");
+        cluster_model.hidden_topics = sizes.into_keys().map(|name| name.topic).collect();
+        cluster_model.hidden_topics.remove("__cluster_metadata");
 
         for id in leaving {
-            survey.require_visible(admin, *id).await?;
-            if survey.brokers.iter().any(|broker| broker.id == *id) {
+            cluster_model.require_visible(admin, *id).await?;
+            if cluster_model.brokers.iter().any(|broker| broker.id == *id) {
                 continue;
             }
 
             // Kafka before 4.0 does not list a broker that is down.
-            let has_replicas = survey.partitions.iter().any(|partition| partition.replicas.contains(id));
-            if !has_replicas && admin.lists_fenced_brokers().await? && survey.moves_to_cancel.is_empty() {
-                let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
+            let has_replicas = cluster_model.partitions.iter().any(|partition| partition.replicas.contains(id));
+            if !has_replicas && admin.lists_fenced_brokers().await? && cluster_model.moves_to_cancel.is_empty() {
+                let ids: Vec<NodeId> = cluster_model.brokers.iter().map(|broker| broker.id).collect();
                 let code = ErrorCode::BROKER_ID_NOT_REGISTERED;
                 let message = format!("the brokers are {ids:?}");
                 return Err(ClientError::with_message(code, format!("drain broker {id}"), Some(&message)));
             }
-            survey.brokers.push(BalancerBroker {
+            cluster_model.brokers.push(BalancerBroker {
                 id: *id,
                 rack: None,
                 eligibility: ReplicaPlacementEligibility::Leaving,
             });
         }
-        Ok(survey)
+        Ok(cluster_model)
     }
 
     /// Fails if broker `id` hosts, or may host, replicas of topics that the user is not authorized to describe.
@@ -198,7 +198,7 @@ impl BalancerClusterModel {
         })?;
 
         // Returns the name and source replicas of a partition that must be copied for the drain.
-        let sources = |index: &usize| {
+        let copy_sources = |index: &usize| {
             let name = &self.partition_names[*index];
             if let Ok(position) =
                 self.ongoing_moves.binary_search_by(|partition_move| partition_move.partition.cmp(name))
@@ -211,7 +211,7 @@ impl BalancerClusterModel {
             let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
             is_moved.then_some((name, &self.partitions[*index].replicas))
         };
-        if let Some((name, replicas)) = self.leaderless_indexes.iter().find_map(sources) {
+        if let Some((name, replicas)) = self.leaderless_indexes.iter().find_map(copy_sources) {
             let message = format!(
                 "{name} has no leader to copy from: start one of its brokers {replicas:?}, or delete its topic"
             );

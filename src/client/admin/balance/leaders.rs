@@ -37,18 +37,18 @@ impl PlannedReplicaPlacement {
             return;
         }
 
-        // `offers[a][b]` lists the partitions that broker `a` leads and could hand over to its follower `b`.
-        let mut offers: PreferredLeaderCandidates = vec![BTreeMap::new(); leader_counts.len()];
+        // `handovers[a][b]` lists the partitions that broker `a` leads and could hand over to its follower `b`.
+        let mut handovers: PreferredLeaderCandidates = vec![BTreeMap::new(); leader_counts.len()];
         for partition in (0..may_change.len()).filter(|partition| may_change[*partition]) {
-            self.offer(partition, &mut offers);
+            self.add_handovers(partition, &mut handovers);
         }
 
-        let band = self.band(&leader_counts);
+        let band = self.tolerance_band(&leader_counts);
         let mut givers = self.open_brokers.clone();
         loop {
             givers.sort_by_key(|broker| -leader_counts[*broker]);
             let Some(LeadershipChain { from, to, brokers: chain }) =
-                self.find_chain(&givers, &leader_counts, &band, &mut offers)
+                self.find_chain(&givers, &leader_counts, &band, &mut handovers)
             else {
                 return;
             };
@@ -57,7 +57,7 @@ impl PlannedReplicaPlacement {
             let transfers = (leader_counts[from] - band.mean()).min(band.mean() - leader_counts[to]).max(1);
             for _ in 0..transfers {
                 let offered = chain.windows(2).map(|link| {
-                    offers[link[0]]
+                    handovers[link[0]]
                         .get_mut(&link[1])
                         .and_then(|partitions| self.last_led_partition(link[0], partitions))
                 });
@@ -66,7 +66,7 @@ impl PlannedReplicaPlacement {
                     let replicas = self.replicas_mut(partition);
                     let position = replicas.iter().position(|broker| broker == leader).unwrap_or(0);
                     replicas.swap(0, position);
-                    self.offer(partition, &mut offers);
+                    self.add_handovers(partition, &mut handovers);
                 }
                 leader_counts[from] -= 1;
                 leader_counts[to] += 1;
@@ -80,10 +80,10 @@ impl PlannedReplicaPlacement {
         givers: &[usize],
         leader_counts: &[i64],
         band: &MeanBrokerLoad,
-        offers: &mut PreferredLeaderCandidates,
+        handovers: &mut PreferredLeaderCandidates,
     ) -> Option<LeadershipChain> {
         givers.iter().find_map(|from| {
-            let reached = self.reachable_brokers(*from, offers);
+            let reached = self.reachable_brokers(*from, handovers);
             let takers = reached
                 .iter()
                 .filter(|(to, _)| band.warrants_transfer(leader_counts[*from], leader_counts[**to], TARGET_PERCENT));
@@ -98,12 +98,13 @@ impl PlannedReplicaPlacement {
         })
     }
 
-    fn offer(&self, partition: usize, offers: &mut PreferredLeaderCandidates) {
+    /// Lists `partition` as one that its preferred leader could hand over to each of its open followers.
+    fn add_handovers(&self, partition: usize, handovers: &mut PreferredLeaderCandidates) {
         let Some((leader, followers)) = self.replicas(partition).split_first() else { return };
         for follower in
             followers.iter().filter(|follower| self.eligibility[**follower] == ReplicaPlacementEligibility::Open)
         {
-            offers[*leader].entry(*follower).or_default().push(partition);
+            handovers[*leader].entry(*follower).or_default().push(partition);
         }
     }
 
@@ -116,14 +117,14 @@ impl PlannedReplicaPlacement {
     }
 
     /// Searches breadth-first for the brokers to which `from` can pass leadership.
-    fn reachable_brokers(&self, from: usize, offers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, ChainLink> {
+    fn reachable_brokers(&self, from: usize, handovers: &mut PreferredLeaderCandidates) -> BTreeMap<usize, ChainLink> {
         let mut reached = BTreeMap::new();
         let mut next = VecDeque::from([(from, 1)]);
         // Stop early once every other eligible broker has been reached.
         while reached.len() + 1 < self.open_brokers.len()
             && let Some((giver, steps)) = next.pop_front()
         {
-            for (taker, partitions) in &mut offers[giver] {
+            for (taker, partitions) in &mut handovers[giver] {
                 if *taker != from
                     && !reached.contains_key(taker)
                     && self.last_led_partition(giver, partitions).is_some()

@@ -130,11 +130,11 @@ impl Admin {
     /// # Errors
     /// Fails if a request fails.
     pub async fn balance(&self, options: &ReassignmentOptions) -> Result<BalanceReport> {
-        let survey = BalancerClusterModel::load(self, &[]).await?;
-        let plan = plan::balance(&survey.brokers, &survey.partitions);
+        let cluster_model = BalancerClusterModel::load(self, &[]).await?;
+        let plan = plan::balance(&cluster_model.brokers, &cluster_model.partitions);
 
-        let mut report = survey.report(&plan.moves);
-        report.notes.extend(survey.ineligible_broker_notes.iter().cloned());
+        let mut report = cluster_model.report(&plan.moves);
+        report.notes.extend(cluster_model.ineligible_broker_notes.iter().cloned());
         if !plan.is_balanced {
             let note = "disk usage remains more than 10% out of balance because of rack placement or partition sizes";
             report.notes.push(note.to_owned());
@@ -142,7 +142,7 @@ impl Admin {
 
         if !options.dry_run {
             let mut executor = ReassignmentExecutor::new(self, options);
-            if !executor.run(&survey, &report.moves, ReplicationFactorChange::Forbidden).await? {
+            if !executor.run(&cluster_model, &report.moves, ReplicationFactorChange::Forbidden).await? {
                 report.notes.push("some partitions changed concurrently and were not moved: balance again".to_owned());
             }
             executor.elect_preferred(None).await?;
@@ -170,8 +170,8 @@ impl Admin {
             return Err(ClientError::invalid("specify at least one broker to drain"));
         }
 
-        let mut survey = BalancerClusterModel::load(self, leaving).await?;
-        let mut report = survey.plan_drain()?;
+        let mut cluster_model = BalancerClusterModel::load(self, leaving).await?;
+        let mut report = cluster_model.plan_drain()?;
 
         if !options.dry_run {
             for id in leaving {
@@ -181,13 +181,13 @@ impl Admin {
             let mut executor = ReassignmentExecutor::new(self, options);
             let mut moves = report.moves.clone();
             for round in 1.. {
-                executor.run(&survey, &moves, ReplicationFactorChange::Forbidden).await?;
+                executor.run(&cluster_model, &moves, ReplicationFactorChange::Forbidden).await?;
                 // A topic may have been created before the cordon took effect.
-                survey = BalancerClusterModel::load(self, leaving).await?;
-                moves = survey.plan_drain()?.moves;
+                cluster_model = BalancerClusterModel::load(self, leaving).await?;
+                moves = cluster_model.plan_drain()?.moves;
                 let is_from_leaving =
                     |partition_move: &PartitionMove| partition_move.before.iter().any(|id| leaving.contains(id));
-                if survey.moves_to_cancel.is_empty() && !moves.iter().any(is_from_leaving) {
+                if cluster_model.moves_to_cancel.is_empty() && !moves.iter().any(is_from_leaving) {
                     break;
                 }
 
@@ -228,39 +228,39 @@ impl Admin {
         targets: &[(TopicPartition, Vec<NodeId>)],
         options: &ReassignmentOptions,
     ) -> Result<BalanceReport> {
-        let survey = BalancerClusterModel::load(self, &[]).await?;
+        let cluster_model = BalancerClusterModel::load(self, &[]).await?;
         let mut planned = Vec::new();
         for (partition, target) in targets {
             let unknown =
                 |_| ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, format!("reassign {partition}"));
-            let index = survey.partition_names.binary_search(partition).map_err(unknown)?;
+            let index = cluster_model.partition_names.binary_search(partition).map_err(unknown)?;
 
             let distinct: BTreeSet<&NodeId> = target.iter().collect();
-            let is_known = |id: &NodeId| survey.brokers.iter().any(|broker| broker.id == *id);
+            let is_known = |id: &NodeId| cluster_model.brokers.iter().any(|broker| broker.id == *id);
             if target.is_empty() || distinct.len() < target.len() || !target.iter().all(is_known) {
-                let ids: Vec<NodeId> = survey.brokers.iter().map(|broker| broker.id).collect();
+                let ids: Vec<NodeId> = cluster_model.brokers.iter().map(|broker| broker.id).collect();
                 let message = format!("invalid replicas {target:?}: expected distinct brokers from {ids:?}");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
             }
 
-            let is_new = |id: &&NodeId| !survey.partitions[index].replicas.contains(id);
-            if let Some(id) = target.iter().filter(is_new).find(|id| survey.cordoned_brokers.contains(id)) {
+            let is_new = |id: &&NodeId| !cluster_model.partitions[index].replicas.contains(id);
+            if let Some(id) = target.iter().filter(is_new).find(|id| cluster_model.cordoned_brokers.contains(id)) {
                 let message = format!("broker {id} is cordoned: run `strandline cluster uncordon {id}` first");
                 let code = ErrorCode::INVALID_REPLICA_ASSIGNMENT;
                 return Err(ClientError::with_message(code, format!("reassign {partition}"), Some(&message)));
             }
 
-            if survey.partitions[index].replicas != *target {
+            if cluster_model.partitions[index].replicas != *target {
                 planned.push((index, target.clone()));
             }
         }
 
         planned.sort();
-        let mut report = survey.report(&planned);
+        let mut report = cluster_model.report(&planned);
         if !options.dry_run {
             let mut executor = ReassignmentExecutor::new(self, options);
-            if !executor.run(&survey, &report.moves, ReplicationFactorChange::Allowed).await? {
+            if !executor.run(&cluster_model, &report.moves, ReplicationFactorChange::Allowed).await? {
                 report.notes.push("some topics were deleted concurrently and were not moved".to_owned());
             }
             report.notes.extend(executor.remove_throttle().await?);

@@ -95,7 +95,7 @@ pub fn drain(brokers: &[BalancerBroker], partitions: &[BalancerPartition]) -> Re
     evicted.sort_by_key(|(partition, _)| Reverse(layout.partition_sizes[*partition]));
 
     // The target disk usage is the mean of the remaining brokers after they have received the evicted replicas.
-    let mut band = layout.band(&layout.broker_bytes);
+    let mut band = layout.tolerance_band(&layout.broker_bytes);
     band.total += evicted.iter().map(|(partition, _)| i128::from(layout.partition_sizes[*partition])).sum::<i128>();
 
     let mut has_changed = vec![false; partitions.len()];
@@ -204,7 +204,7 @@ impl PlannedReplicaPlacement {
             eligibility,
         };
 
-        let mut held: Vec<Vec<BalancerReplica>> = vec![Vec::new(); layout.broker_ids.len()];
+        let mut movable_by_broker: Vec<Vec<BalancerReplica>> = vec![Vec::new(); layout.broker_ids.len()];
         for (index, partition) in partitions.iter().enumerate() {
             let start = layout.replica_slots.len();
             layout
@@ -216,18 +216,19 @@ impl PlannedReplicaPlacement {
                 .iter()
                 .all(|broker| layout.eligibility[*broker] == ReplicaPlacementEligibility::Open);
             layout.is_movable.push(is_movable);
-            let sized = layout.sized(index);
+            let replica_key = layout.replica_key(index);
             for broker in &layout.replica_slots[start..] {
                 layout.broker_bytes[*broker] += layout.partition_sizes[index];
                 layout.replica_counts[*broker] += 1;
-                held[*broker].extend(is_movable.then_some(sized));
+                movable_by_broker[*broker].extend(is_movable.then_some(replica_key));
             }
         }
-        layout.movable_replicas = held.into_iter().map(BTreeSet::from_iter).collect();
+        layout.movable_replicas = movable_by_broker.into_iter().map(BTreeSet::from_iter).collect();
         layout
     }
 
-    fn sized(&self, partition: usize) -> BalancerReplica {
+    /// Returns the key under which a partition's replicas are stored in `movable_replicas`.
+    fn replica_key(&self, partition: usize) -> BalancerReplica {
         (self.partition_sizes[partition], (partition as u32).wrapping_mul(0x9e37_79b9), partition)
     }
 
@@ -239,14 +240,15 @@ impl PlannedReplicaPlacement {
         &mut self.replica_slots[self.slot_starts[partition]..self.slot_starts[partition + 1]]
     }
 
-    pub(super) fn band(&self, values: &[i64]) -> MeanBrokerLoad {
+    /// Returns the mean of the open brokers' `values`, from which the tolerance band around it is derived.
+    pub(super) fn tolerance_band(&self, values: &[i64]) -> MeanBrokerLoad {
         let total = self.open_brokers.iter().map(|broker| i128::from(values[*broker])).sum();
         MeanBrokerLoad { total, brokers: self.open_brokers.len().max(1) as i128 }
     }
 
     /// Returns whether all open brokers are within 10 % of the mean.
     pub(super) fn is_balanced(&self, values: &[i64]) -> bool {
-        let band = self.band(values);
+        let band = self.tolerance_band(values);
         self.open_brokers.iter().all(|broker| band.excess(values[*broker], EVEN_PERCENT) == 0)
     }
 
@@ -276,18 +278,20 @@ impl PlannedReplicaPlacement {
 
     /// Moves a replica, keeping its position in the partition's replica list.
     pub(super) fn move_replica(&mut self, partition: usize, from: usize, to: usize) {
-        let sized = self.sized(partition);
+        let replica_key = self.replica_key(partition);
         if let Some(slot) = self.replicas_mut(partition).iter_mut().find(|slot| **slot == from) {
             *slot = to;
         }
-        if self.movable_replicas[from].remove(&sized) {
-            self.movable_replicas[to].insert(sized);
+        if self.movable_replicas[from].remove(&replica_key) {
+            self.movable_replicas[to].insert(replica_key);
         }
 
+        // The move may unblock other moves, so drop the cached rack checks that it could affect.
         let stays_in_rack = self.racks[from] == self.racks[to];
         self.blocked_racks.retain(|(broker, _)| stays_in_rack && *broker != to);
-        self.broker_bytes[from] -= sized.0;
-        self.broker_bytes[to] += sized.0;
+        let (size, ..) = replica_key;
+        self.broker_bytes[from] -= size;
+        self.broker_bytes[to] += size;
         self.replica_counts[from] -= 1;
         self.replica_counts[to] += 1;
     }

@@ -34,14 +34,14 @@ impl PlannedReplicaPlacement {
             return false;
         }
 
-        let band = self.band(&self.broker_bytes);
+        let band = self.tolerance_band(&self.broker_bytes);
         let mut has_moved = false;
         loop {
             let pairs = self.unbalanced_pairs(&self.broker_bytes);
             let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
                 pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
             };
-            // Try the cheapest step first: move replicas up to the mean, then even out each pair, and only then swap.
+            // Move replicas up to the mean. If none moves, even out each pair, and as a last resort swap replicas.
             let made_progress =
                 sweep(&|layout, from, to| layout.transfer_bytes(from, to, &band, ReplicaTransferLimit::ToMean))
                     || sweep(&|layout, from, to| {
@@ -64,7 +64,7 @@ impl PlannedReplicaPlacement {
         loop {
             let pairs = self.unbalanced_pairs(&self.replica_counts);
             let mut sweep =
-                |reach| pairs.iter().filter(|(from, to)| self.transfer_replicas(*from, *to, reach)).count() > 0;
+                |limit| pairs.iter().filter(|(from, to)| self.transfer_replicas(*from, *to, limit)).count() > 0;
             if !(sweep(ReplicaTransferLimit::ToMean) || sweep(ReplicaTransferLimit::ToEachOther)) {
                 return has_moved;
             }
@@ -105,12 +105,12 @@ impl PlannedReplicaPlacement {
 
         let Some((_, max_size)) = next_transfer(self) else { return false };
         let mut candidates = BTreeSet::from_iter(self.candidates(from, to, 1, max_size));
-        let counts = self.band(&self.replica_counts);
+        let count_band = self.tolerance_band(&self.replica_counts);
         let mut has_moved = false;
         while let Some((amount, max_size)) = next_transfer(self) {
             // Moving replicas of this size balances the replica counts along with the bytes.
             let ideal_size =
-                amount / limit.transfer_amount(&counts, self.replica_counts[from], self.replica_counts[to]).max(1);
+                amount / limit.transfer_amount(&count_band, self.replica_counts[from], self.replica_counts[to]).max(1);
             // Candidates sort by size. Take the smallest one of at least the ideal size, or else the largest allowed.
             let at_least = candidates.range((ideal_size, 0, 0)..).next().filter(|(size, ..)| *size <= max_size);
             let Some(&best) = at_least.or_else(|| candidates.range(..(max_size + 1, 0, 0)).next_back()) else { break };
@@ -129,9 +129,9 @@ impl PlannedReplicaPlacement {
         }
 
         let gap = self.broker_bytes[from] - self.broker_bytes[to];
-        // The net transfer must be large enough to be worth two copies, and small enough not to reverse the gap.
-        let useful = (band.slack() / 2).max(1)..=gap - band.slack().max(1);
-        let larger = self.candidates(from, to, *useful.start(), i64::MAX);
+        // Accept only a net transfer that is not negligible, and that narrows the gap.
+        let useful_transfers = (band.slack() / 2).max(1)..=gap - band.slack().max(1);
+        let larger = self.candidates(from, to, *useful_transfers.start(), i64::MAX);
         if larger.is_empty() {
             return false;
         }
@@ -139,15 +139,14 @@ impl PlannedReplicaPlacement {
 
         let best = larger
             .iter()
-            .flat_map(|large| {
+            .flat_map(|&(large_size, _, large_partition)| {
                 // A size difference of half the gap is ideal, so try the two replicas on either side of that.
-                let position = smaller.partition_point(|(size, ..)| *size < large.0 - gap / 2);
-                smaller[position.saturating_sub(1)..]
-                    .iter()
-                    .take(2)
-                    .map(move |small| (large.0 - small.0, large.2, small.2))
+                let position = smaller.partition_point(|(size, ..)| *size < large_size - gap / 2);
+                smaller[position.saturating_sub(1)..].iter().take(2).map(move |&(small_size, _, small_partition)| {
+                    (large_size - small_size, large_partition, small_partition)
+                })
             })
-            .filter(|(difference, ..)| useful.contains(difference))
+            .filter(|(difference, ..)| useful_transfers.contains(difference))
             .min_by_key(|(difference, ..)| (gap - 2 * difference).abs());
 
         let Some((_, large, small)) = best else { return false };
@@ -158,21 +157,21 @@ impl PlannedReplicaPlacement {
 
     /// Balances two brokers' replica counts by moving the smallest replicas, which are the cheapest to copy.
     fn transfer_replicas(&mut self, from: usize, to: usize, limit: ReplicaTransferLimit) -> bool {
-        let counts = self.band(&self.replica_counts);
-        let bytes = self.band(&self.broker_bytes);
-        let is_wanted = |layout: &PlannedReplicaPlacement| {
+        let count_band = self.tolerance_band(&self.replica_counts);
+        let byte_band = self.tolerance_band(&self.broker_bytes);
+        let needs_transfer = |layout: &PlannedReplicaPlacement| {
             let high = layout.replica_counts[from];
             let low = layout.replica_counts[to];
-            limit.transfer_amount(&counts, high, low) > 0 && counts.warrants_transfer(high, low, TARGET_PERCENT)
+            limit.transfer_amount(&count_band, high, low) > 0 && count_band.warrants_transfer(high, low, TARGET_PERCENT)
         };
-        if !is_wanted(self) {
+        if !needs_transfer(self) {
             return false;
         }
 
         let mut has_moved = false;
-        let max_size = self.max_size_within_band(from, to, &bytes);
+        let max_size = self.max_size_within_band(from, to, &byte_band);
         for (size, _, partition) in self.candidates(from, to, 0, max_size) {
-            if !is_wanted(self) || (size > 0 && size > self.max_size_within_band(from, to, &bytes)) {
+            if !needs_transfer(self) || (size > 0 && size > self.max_size_within_band(from, to, &byte_band)) {
                 break;
             }
             self.move_replica(partition, from, to);
@@ -188,17 +187,16 @@ impl PlannedReplicaPlacement {
                 <= band.excess(self.broker_bytes[broker], TARGET_PERCENT)
         };
 
-        // Binary search.
-        let mut fits = 0;
-        let mut too_large = self.broker_bytes[from] + 1;
-        while too_large - fits > 1 {
-            let size = fits + (too_large - fits) / 2;
+        let mut largest_fitting = 0;
+        let mut smallest_too_large = self.broker_bytes[from] + 1;
+        while smallest_too_large - largest_fitting > 1 {
+            let size = largest_fitting + (smallest_too_large - largest_fitting) / 2;
             if is_no_worse(from, -size) && is_no_worse(to, size) {
-                fits = size;
+                largest_fitting = size;
             } else {
-                too_large = size;
+                smallest_too_large = size;
             }
         }
-        fits
+        largest_fitting
     }
 }

@@ -164,7 +164,7 @@ mod tests {
         let text = finding_text(&bootstrap_only(ConnectivityFailure::Refused), DiagnosticCode::BootstrapUnreachable);
         assert!(text.contains("nothing is listening on this port"), "{text}");
         let text = finding_text(
-            &bootstrap_only(ConnectivityFailure::Silent(ConnectStage::Asking)),
+            &bootstrap_only(ConnectivityFailure::Silent(ConnectStage::RequestingApiVersions)),
             DiagnosticCode::BootstrapUnreachable,
         );
         assert!(text.contains("whether it requires TLS"), "{text}");

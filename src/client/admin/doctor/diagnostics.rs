@@ -41,7 +41,7 @@ pub(super) struct ClusterDiagnostics {
     /// The state of the metadata quorum; `None` if it was not requested.
     pub(super) quorum: Option<Result<QuorumDiagnostics>>,
     /// Whether the user specified which topics to examine.
-    pub(super) names_topics: bool,
+    pub(super) has_named_topics: bool,
     /// The topics in scope, or all topics if there is no scope, sorted by name.
     pub(super) topics: Vec<TopicDiagnostics>,
     /// The open transactions that hold back the last stable offset in these topics.
@@ -226,13 +226,23 @@ impl ConnectivityFailure {
                 ConnectivityFailure::Other(cause.clone())
             }
             // There is no `io::ErrorKind` for DNS failures, so match on the message.
-            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => ConnectivityFailure::Unresolved,
-            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => ConnectivityFailure::Refused,
-            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => ConnectivityFailure::Tls(cause.clone()),
+            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => {
+                ConnectivityFailure::Unresolved
+            }
+            ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => {
+                ConnectivityFailure::Refused
+            }
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Handshaking => {
+                ConnectivityFailure::Tls(cause.clone())
+            }
             // A TLS listener closes the connection when the first request arrives in plaintext.
-            ClientError::Disconnected { cause, .. } if stage == ConnectStage::Asking => ConnectivityFailure::Other(
-                format!("it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to SSL or SASL_SSL").into(),
-            ),
+            ClientError::Disconnected { cause, .. } if stage == ConnectStage::RequestingApiVersions => {
+                let message = format!(
+                    "it accepts the connection and closes it ({cause}): if it expects TLS, set security.protocol to \
+                     SSL or SASL_SSL"
+                );
+                ConnectivityFailure::Other(message.into())
+            }
             ClientError::Disconnected { cause, .. } => ConnectivityFailure::Other(cause.clone()),
             ClientError::Kafka { code, context, message } if stage == ConnectStage::LoggingIn => {
                 let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');

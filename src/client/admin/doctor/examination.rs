@@ -110,7 +110,7 @@ impl<'a> DiagnosticsCollector<'a> {
             now: self.clock().now(),
             uses_authentication: config.security.login.is_some(),
             bootstrap: join_all(bootstrap).await,
-            names_topics: !self.scope.topics.is_empty(),
+            has_named_topics: !self.scope.topics.is_empty(),
             idle_consumer: self.scope.idle_consumer.clone(),
             ..ClusterDiagnostics::default()
         };
@@ -205,15 +205,15 @@ impl<'a> DiagnosticsCollector<'a> {
     ) -> Vec<(i32, ConnectivityCheck)> {
         let mut brokers: Vec<_> = view.brokers.values().collect();
         brokers.sort_by_key(|broker| broker.id);
-        let each = brokers.into_iter().map(|broker| async {
-            let known = bootstrap.iter().find(|tried| tried.host == broker.host && tried.port == broker.port);
-            let tried = match known {
-                Some(tried) => tried.clone(),
+        let checks = brokers.into_iter().map(|broker| async {
+            let known = bootstrap.iter().find(|check| check.host == broker.host && check.port == broker.port);
+            let check = match known {
+                Some(check) => check.clone(),
                 None => self.try_address(&broker.host, broker.port).await,
             };
-            (broker.id, tried)
+            (broker.id, check)
         });
-        join_all(each).await
+        join_all(checks).await
     }
 
     /// Lists the jobs, except for the automatic diagnosis of an idle consumer, which must not read other topics.
@@ -239,13 +239,13 @@ impl<'a> DiagnosticsCollector<'a> {
             Ok(described) => described.state == "Dead",
             Err(error) => error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND),
         };
-        let mut near = None;
+        let mut similar_id = None;
         if is_missing && let Ok(groups) = self.with_timeout("the groups", self.admin.list_groups()).await {
-            near = similar_name(id, groups.iter().map(|group| group.id.as_str()));
+            similar_id = similar_name(id, groups.iter().map(|group| group.id.as_str()));
         }
         GroupDiagnostics {
             id: id.to_owned(),
-            similar_id: near,
+            similar_id,
             first_sample,
             unread_counts: HashMap::new(),
             second_sample: None,
@@ -467,9 +467,10 @@ impl<'a> DiagnosticsCollector<'a> {
     async fn open_transactions(&self, diagnostics: &ClusterDiagnostics) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         for topic in &diagnostics.topics {
-            let held = topic.offsets.iter().filter(|(_, offsets)| offsets.last_stable < offsets.end);
-            blocked
-                .extend(held.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.last_stable)));
+            let held_back = topic.offsets.iter().filter(|(_, offsets)| offsets.last_stable < offsets.end);
+            blocked.extend(
+                held_back.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.last_stable)),
+            );
         }
         if blocked.is_empty() {
             return Vec::new();

@@ -116,7 +116,7 @@ fn check_members(
         let unassigned: Vec<_> = names.iter().filter(|name| !owned.contains(name)).collect();
         if unassigned.len() == names.len() {
             // The group may still have committed offsets for a topic that it used to read.
-            if !diagnostics.names_topics {
+            if !diagnostics.has_named_topics {
                 continue;
             }
             let subscribed: BTreeSet<&str> = owned.iter().map(|partition| partition.topic.as_str()).collect();
@@ -183,6 +183,7 @@ fn partition_progress(diagnostics: &ClusterDiagnostics, sample: &GroupStateSampl
     partitions.filter_map(progress).collect()
 }
 
+/// Reports committed offsets that are outside the log or missing, and then the group's lag.
 fn check_offsets(
     diagnostics: &ClusterDiagnostics,
     group: &GroupDiagnostics,
@@ -249,6 +250,8 @@ fn check_offsets(
     }
 }
 
+/// Reports the group's unread records: as a problem if it has no members, and as a warning if its lag grows without any
+/// commit.
 fn check_lag(
     group: &GroupDiagnostics,
     described: &GroupDescription,
@@ -256,26 +259,26 @@ fn check_lag(
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
-    let mut topics: BTreeMap<&str, Offset> = BTreeMap::new();
+    let mut lag_by_topic: BTreeMap<&str, Offset> = BTreeMap::new();
     for progress in partitions.iter().filter(|progress| progress.committed.is_some() || progress.end > progress.start) {
         let from = progress.committed.unwrap_or(progress.start);
         let unread = group.unread_counts.get(&progress.partition).copied().unwrap_or(progress.end - from);
-        *topics.entry(&progress.partition.topic).or_default() += unread.max(0);
+        *lag_by_topic.entry(&progress.partition.topic).or_default() += unread.max(0);
     }
 
-    let records: Offset = topics.values().sum();
-    let behind = topics.iter().filter(|(_, lag)| **lag > 0).map(|(topic, lag)| format!("{topic}: {lag}"));
-    if records > 0 && described.members.is_empty() {
+    let total_lag: Offset = lag_by_topic.values().sum();
+    let behind = lag_by_topic.iter().filter(|(_, lag)| **lag > 0).map(|(topic, lag)| format!("{topic}: {lag}"));
+    if total_lag > 0 && described.members.is_empty() {
         report.problem(
             DiagnosticCode::GroupWithoutMembers,
             format!(
                 "Group {id} has no members and {} to read ({}): start a consumer with this group.id, or find out why it \
                  stopped.",
-                counted(records as usize, "record"),
+                counted(total_lag as usize, "record"),
                 truncated_list(behind)
             ),
         );
-    } else if records > 0 {
+    } else if total_lag > 0 {
         let growth = lag_growth(group);
         if growth > 0 {
             report.warning(
@@ -283,19 +286,19 @@ fn check_lag(
                 format!(
                     "Group {id} is {} behind, and committed nothing while {growth} more arrived within a second: if this \
                      continues, its members are stuck, paused or too slow ({}).",
-                    counted(records as usize, "record"),
+                    counted(total_lag as usize, "record"),
                     truncated_list(described.members.iter().map(member_label)),
                 ),
             );
         } else {
-            let count = counted(records as usize, "record");
+            let count = counted(total_lag as usize, "record");
             let text = format!("Group {id} is {count} behind ({}).", truncated_list(behind));
             report.fine(DiagnosticCode::GroupLag, text);
         }
-    } else if !topics.is_empty() {
+    } else if !lag_by_topic.is_empty() {
         let text = format!(
             "Group {id} has read every record of {}: it receives nothing until new ones arrive.",
-            truncated_list(topics.keys())
+            truncated_list(lag_by_topic.keys())
         );
         report.fine(DiagnosticCode::GroupLag, text);
     }
@@ -373,7 +376,7 @@ mod tests {
             unread_counts: HashMap::new(),
             second_sample: None,
         };
-        ClusterDiagnostics { topics: vec![topic], names_topics: true, group: Some(group), ..healthy() }
+        ClusterDiagnostics { topics: vec![topic], has_named_topics: true, group: Some(group), ..healthy() }
     }
 
     fn refused(code: ErrorCode) -> ClusterDiagnostics {

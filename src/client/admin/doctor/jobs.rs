@@ -13,7 +13,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
     };
 
     // Unless the user named a topic or a group, all jobs are examined.
-    let is_general = !diagnostics.names_topics && diagnostics.group.is_none();
+    let is_general = !diagnostics.has_named_topics && diagnostics.group.is_none();
     if is_general && let Some((_, error)) = listing.unreadable.first() {
         let topics = truncated_list(listing.unreadable.iter().map(|(topic, _)| topic));
         report.not_checked(&format!("the job status in {topics}"), error);

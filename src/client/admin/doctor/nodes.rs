@@ -32,6 +32,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             _ => DiagnosticCode::NodeNotServing,
         };
 
+        // A finding is a complete sentence.
         let mut letters = text.chars();
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());

@@ -85,6 +85,8 @@ fn describe(observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     check_clock(now, observed, report);
 }
 
+/// Warns if the quorum leader's clock differs from this host's. Otherwise reports the quorum as healthy, unless it has
+/// another finding.
 fn check_clock(leader_time: Timestamp, observed: &QuorumDiagnostics, report: &mut DiagnosticReport) {
     let difference = leader_time - observed.described_at;
     let leader = observed.quorum.leader;

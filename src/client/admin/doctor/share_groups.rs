@@ -30,7 +30,7 @@ pub(super) fn add_findings(
         let mut assigned = described.members.iter().flat_map(|member| &member.assignment);
         if jobs.len() > count_before {
             topics.push(topic.name.as_str());
-        } else if diagnostics.names_topics && !assigned.any(|partition| partition.topic == topic.name) {
+        } else if diagnostics.has_named_topics && !assigned.any(|partition| partition.topic == topic.name) {
             let text = format!("Share group {id} has never read topic {}: check the topics of its queue.", topic.name);
             report.problem(DiagnosticCode::NotSubscribed, text);
         }

@@ -93,6 +93,7 @@ fn check_permissions(diagnostics: &ClusterDiagnostics, topic: &TopicDiagnostics,
     }
 }
 
+/// Reports a topic that has no records to read, or whose offsets could not all be fetched.
 fn check_records(topic: &TopicDiagnostics, report: &mut DiagnosticReport) {
     let name = &topic.name;
     let with_leader = topic.partitions().filter(|(_, partition)| partition.leader.is_some()).count();

@@ -84,7 +84,6 @@ fn owned_topics(name: &str, kind: &str, json: &Value) -> StreamingJobOwnedTopics
             owned.changelogs.extend(keys(&json["changelogs"]));
             owned.outputs.extend(keys(&json["outputs"]));
             owned.outputs.extend(Vec::<String>::deserialize(&json["written"]).unwrap_or_default());
-            // Only a windowed pipeline has a default topic for rejected rows.
             owned.rejected = json["settings"]["window"].is_number().then(|| format!("{name}-rejected"));
         }
         "view" => owned.outputs.extend([name.to_owned()]),

@@ -168,13 +168,8 @@ impl Admin {
     /// Fails if a request fails.
     pub fn delete_job(&self, deletion: StreamingJobDeletionPlan) -> BoxFuture<'_, Result<(), ClientError>> {
         Box::pin(async move {
-            let StreamingJobDeletionPlan {
-                job,
-                mut topics,
-                kept_outputs,
-                shared_watermarks,
-                rejected_rows_topic: rejected,
-            } = deletion;
+            let StreamingJobDeletionPlan { job, mut topics, kept_outputs, shared_watermarks, rejected_rows_topic } =
+                deletion;
             for topic in kept_outputs {
                 tracing::warn!(
                     "keeping topic {topic}, which may hold records that job {} did not write: delete the topic \
@@ -195,14 +190,14 @@ impl Admin {
             let view = self.network.view();
             // Watermark topics that other jobs use are kept. Withdraw this job's watermark so that it holds no reader
             // back.
-            let retirement = json!({"format": 1, "pipeline": job.name}).to_string();
+            let watermark_withdrawal = json!({"format": 1, "pipeline": job.name}).to_string();
             for topic in &shared_watermarks {
                 if view.topics.contains_key(topic.as_str()) {
-                    self.append(topic, &job.name, &retirement).await?;
+                    self.append(topic, &job.name, &watermark_withdrawal).await?;
                 }
             }
 
-            if let Some(topic) = rejected
+            if let Some(topic) = rejected_rows_topic
                 && self.is_empty_topic(&topic).await?
             {
                 topics.push(topic);

@@ -78,20 +78,20 @@ impl Admin {
 
         let mut measurable = Vec::new();
         // Jobs may share an unread range, which is then counted only once.
-        let mut distinct = BTreeSet::new();
+        let mut distinct_ranges = BTreeSet::new();
         for job in jobs {
             if !job.report.positions.is_empty()
                 && let Some(ranges) = unread_ranges(&job.report, &topics, &logs)
                 && self.has_same_inputs(job, &topics).await
             {
-                distinct.extend(ranges.iter().cloned());
+                distinct_ranges.extend(ranges.iter().cloned());
                 measurable.push((job, ranges));
             }
         }
 
-        let distinct = Vec::from_iter(distinct);
-        let counts = self.count_records(&distinct, step_limit).await;
-        let counts: HashMap<_, _> = distinct.into_iter().zip(counts).collect();
+        let distinct_ranges = Vec::from_iter(distinct_ranges);
+        let counts = self.count_records(&distinct_ranges, step_limit).await;
+        let counts: HashMap<_, _> = distinct_ranges.into_iter().zip(counts).collect();
         for (job, ranges) in measurable {
             job.report.lag = ranges.iter().map(|range| counts.get(range).copied()).sum();
         }

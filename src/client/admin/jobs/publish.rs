@@ -64,8 +64,8 @@ fn next_status(
     now: Timestamp,
 ) -> Result<JobStatusRecord, JobStatusPublishOutcome> {
     let mut report = update.report.clone();
-    let newest = tail.pending_checkpoint.as_ref().or(tail.checkpoint.as_ref());
-    if tail.has_unknown_records || newest.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
+    let newest_checkpoint = tail.pending_checkpoint.as_ref().or(tail.checkpoint.as_ref());
+    if tail.has_unknown_records || newest_checkpoint.is_some_and(|checkpoint| checkpoint.kind != report.kind) {
         return Err(JobStatusPublishOutcome::Foreign);
     }
 
@@ -74,11 +74,11 @@ fn next_status(
     if update.is_owner {
         // The run that wrote the newest checkpoint owns the job. Without a checkpoint, the previous status decides.
         let owned_before = status.owner.as_ref() == Some(&report.run);
-        let is_current = match newest {
+        let owns_job = match newest_checkpoint {
             Some(checkpoint) => checkpoint.run.as_ref() == Some(&report.run),
             None => owned_before || update.takes_over,
         };
-        if !is_current {
+        if !owns_job {
             return Err(JobStatusPublishOutcome::Superseded);
         }
 
@@ -89,8 +89,8 @@ fn next_status(
         status.owned.rejected = report.rejected.clone().or(status.owned.rejected);
     } else if let Some(job) = job {
         // A run that does not own the job must not overwrite the status of another active run.
-        let is_busy = job.report.state.is_active() && job.report.run != report.run;
-        if is_busy || (job.owner.is_some() && job.report.kind != report.kind) {
+        let has_other_active_run = job.report.state.is_active() && job.report.run != report.run;
+        if has_other_active_run || (job.owner.is_some() && job.report.kind != report.kind) {
             return Err(JobStatusPublishOutcome::Deferred);
         }
 

@@ -174,13 +174,16 @@ fn partition_owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPart
         let previously_owned =
             member.previous_assignment.0.iter().map(|partition| (partition, member.previous_assignment.1));
         for (partition, generation) in owned.chain(previously_owned) {
-            let owner = owners.entry(partition).or_insert((generation, Some(index)));
-            if owner.1 == Some(index) {
+            let (owner_generation, owner) = owners.entry(partition).or_insert((generation, Some(index)));
+            if *owner == Some(index) {
                 continue;
             }
-            match generation.cmp(&owner.0) {
-                std::cmp::Ordering::Greater => *owner = (generation, Some(index)),
-                std::cmp::Ordering::Equal => owner.1 = None,
+            match generation.cmp(owner_generation) {
+                std::cmp::Ordering::Greater => {
+                    *owner_generation = generation;
+                    *owner = Some(index);
+                }
+                std::cmp::Ordering::Equal => *owner = None,
                 std::cmp::Ordering::Less => {}
             }
         }

@@ -120,19 +120,19 @@ impl Consumer {
 
     /// Starts a background commit if auto-commit is enabled, and holds `events` back for a poll after that commit.
     /// Otherwise, returns `events` immediately.
-    pub(super) fn after_last_commit(&mut self, events: Vec<RebalanceEvent>) -> Vec<RebalanceEvent> {
+    pub(super) fn defer_until_pre_revoke_commit(&mut self, events: Vec<RebalanceEvent>) -> Vec<RebalanceEvent> {
         if self.config.auto_commit.is_none() {
             return events;
         }
 
         let commit = self.commit_before_revoke();
-        let arrived = self.caller_wakeup.clone();
+        let caller_wakeup = self.caller_wakeup.clone();
         let has_ended = Arc::new(AtomicBool::new(false));
         let task_ended = has_ended.clone();
         let task = self.network.spawn(async move {
             commit.await;
             task_ended.store(true, Ordering::Release);
-            arrived.notify_one();
+            caller_wakeup.notify_one();
         });
         self.pre_revoke_commit = Some(PreRevokeCommitTask { has_ended, task });
         self.deferred_events = events;
@@ -140,7 +140,7 @@ impl Consumer {
     }
 
     /// Returns `true` unless the pre-revoke commit is still in progress.
-    pub(super) fn has_last_commit_ended(&mut self) -> bool {
+    pub(super) fn has_pre_revoke_commit_ended(&mut self) -> bool {
         self.pre_revoke_commit.take_if(|commit| commit.has_ended.load(Ordering::Acquire));
         self.pre_revoke_commit.is_none()
     }

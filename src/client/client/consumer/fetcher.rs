@@ -31,7 +31,7 @@ use super::subscription::{Assignment, PreferredReplica};
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
-const TOPIC_IDS: i16 = 13;
+const TOPIC_IDS_MIN_VERSION: i16 = 13;
 /// The prefetch budget per broker if `fetch.max.bytes` is smaller, so that small fetches still overlap with processing.
 const MIN_PREFETCH_BYTES: usize = 16 << 20;
 /// The limit on `fetch.max.wait.ms` while a partition is throttled. That partition can resume at any moment, and cannot
@@ -148,13 +148,13 @@ impl Fetcher {
             if now < partition.not_before {
                 wake_at = Some(wake_at.map_or(partition.not_before, |at| at.min(partition.not_before)));
             }
-            if !partition.wants_more(now) {
+            if !partition.is_ready_to_fetch(now) {
                 continue;
             }
 
             let topic_id = view.topic_id(&partition.name.topic);
             // A different topic id means that the topic was recreated, so the position no longer applies.
-            if !partition.enter_topic(topic_id) {
+            if !partition.bind_to_topic_id(topic_id) {
                 recreated.push(partition.name.clone());
                 continue;
             }
@@ -266,7 +266,7 @@ impl Fetcher {
         let mut version = connection.version(ApiKey::Fetch)?;
         // Newer versions identify topics only by id, so an unknown id requires a version that uses names.
         if requested.iter().any(|requested| requested.params.topic_id.is_zero()) {
-            version = version.min(TOPIC_IDS - 1);
+            version = version.min(TOPIC_IDS_MIN_VERSION - 1);
         }
 
         let wanted =
@@ -373,13 +373,14 @@ impl Fetcher {
                 }
                 // An incremental fetch response omits unchanged partitions.
                 None => {
-                    let marks = self.sessions.lock().get(&node).and_then(|session| session.watermarks(&requested.name));
+                    let watermarks =
+                        self.sessions.lock().get(&node).and_then(|session| session.watermarks(&requested.name));
                     if let Some(partition) =
                         self.assignment.lock().get_if_unchanged(&requested.name, requested.seek_generation)
                     {
                         partition.is_fetching = false;
-                        if let Some(marks) = marks {
-                            partition.watermarks = marks;
+                        if let Some(watermarks) = watermarks {
+                            partition.watermarks = watermarks;
                         }
                     }
                 }
@@ -401,14 +402,14 @@ impl Fetcher {
     }
 
     /// Buffers one partition's fetched records, and updates its watermarks and preferred read replica.
-    fn on_partition_response(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
-        if answer.error_code != ErrorCode::NONE {
-            let error = ClientError::fetch_failed(answer.error_code, &requested.name, answer.error_message.as_deref());
+    fn on_partition_response(&self, node: NodeId, requested: &PartitionFetchRequest, data: PartitionData) {
+        if data.error_code != ErrorCode::NONE {
+            let error = ClientError::fetch_failed(data.error_code, &requested.name, data.error_message.as_deref());
             return self.on_partition_error(requested, &error);
         }
 
         let aborted_transactions = self.config.read_committed.then(|| {
-            let aborted_transactions = answer.aborted_transactions.iter().flatten();
+            let aborted_transactions = data.aborted_transactions.iter().flatten();
             aborted_transactions.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
         let partition = requested.name.clone();
@@ -416,21 +417,21 @@ impl Fetcher {
         let options =
             FetchDecodeOptions { partition, fetch_offset, check_crcs: self.config.check_crcs, aborted_transactions };
         // The records are checked before the lock is taken.
-        let fetched = FetchedPartition::read(options, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
+        let fetched = FetchedPartition::read(options, data.records.as_deref().unwrap_or(&bytes::Bytes::new()));
 
-        let marks = Watermarks {
-            high_watermark: answer.high_watermark,
-            last_stable: answer.last_stable_offset,
-            log_start: answer.log_start_offset,
+        let watermarks = Watermarks {
+            high_watermark: data.high_watermark,
+            last_stable: data.last_stable_offset,
+            log_start: data.log_start_offset,
         };
-        self.sessions.lock().entry(node).or_default().record_watermarks(&requested.name, marks);
-        let preferred = Some(answer.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
-        let awaits_metadata = preferred.is_some_and(|replica| !self.look_up_replica(replica));
+        self.sessions.lock().entry(node).or_default().record_watermarks(&requested.name, watermarks);
+        let preferred = Some(data.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
+        let awaits_metadata = preferred.is_some_and(|replica| !self.check_replica_is_known(replica));
 
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else { return };
         partition.is_fetching = false;
-        partition.watermarks = marks;
+        partition.watermarks = watermarks;
         if partition.failures > 0 {
             self.network.connection_errors().record_recovery(&requested.name.to_string());
         }
@@ -457,7 +458,7 @@ impl Fetcher {
     }
 
     /// Returns whether a preferred read replica's address is known, and refreshes the metadata otherwise.
-    fn look_up_replica(&self, replica: NodeId) -> bool {
+    fn check_replica_is_known(&self, replica: NodeId) -> bool {
         let subject = format!("preferred read replica {replica}");
         let is_known = self.network.view().brokers.contains_key(&replica);
         if is_known {
@@ -481,7 +482,7 @@ impl Fetcher {
             };
             partition.is_fetching = false;
             // Deliver the intact records before the error, because a seek past the damage would discard them.
-            if matches!(error, ClientError::CorruptLog { .. }) && partition.drain_first() {
+            if matches!(error, ClientError::CorruptLog { .. }) && partition.pause_until_drained() {
                 return;
             }
 

@@ -87,7 +87,7 @@ impl GroupMembershipDriver {
         };
 
         let state = Mutex::new(MembershipDriverState { member, unsent_requests: Vec::new(), wake_at: None });
-        let link = SharedGroupState {
+        let shared_state = SharedGroupState {
             network,
             config,
             group: group.into(),
@@ -95,7 +95,7 @@ impl GroupMembershipDriver {
             driver_wakeup: Notify::new(),
             caller_wakeup,
         };
-        Ok(GroupMembershipDriver { shared: Arc::new(link), task: None })
+        Ok(GroupMembershipDriver { shared: Arc::new(shared_state), task: None })
     }
 
     /// Advances the membership during a poll: see [`GroupMembership::poll`].
@@ -138,19 +138,19 @@ impl SharedGroupState {
     ) -> (T, GroupMemberEffects) {
         let now = self.network.connector().clock.monotonic();
         let mut state = self.state.lock();
-        let (result, mut step) = event(&mut *state.member, now);
+        let (result, mut effects) = event(&mut *state.member, now);
 
         // Wake the background task only if it has requests to send, or its timer must fire sooner.
-        let is_earlier = step.wake_at.is_some_and(|at| state.wake_at.is_none_or(|before| at < before));
-        state.wake_at = step.wake_at;
-        state.unsent_requests.append(&mut step.requests);
+        let is_earlier = effects.wake_at.is_some_and(|at| state.wake_at.is_none_or(|before| at < before));
+        state.wake_at = effects.wake_at;
+        state.unsent_requests.append(&mut effects.requests);
         let has_work = is_earlier || !state.unsent_requests.is_empty();
         drop(state);
 
         if has_work {
             self.driver_wakeup.notify_one();
         }
-        (result, step)
+        (result, effects)
     }
 
     /// Records that the caller has entered `poll`.

@@ -83,7 +83,7 @@ impl Drop for ConsumerIdleTracker {
 
 impl Consumer {
     /// Handles an empty poll at monotonic time `now`, and starts a diagnosis if one is due.
-    pub(super) fn without_records(&mut self, now: Duration) {
+    pub(super) fn handle_empty_poll(&mut self, now: Duration) {
         if self.idle_tracker.on_empty_poll(now) && !self.awaits_new_records() {
             self.idle_tracker.diagnosis_task = Some(self.spawn_diagnosis());
         }

@@ -46,8 +46,8 @@ impl Fetcher {
     pub(super) fn start_position_lookups(&self) {
         let now = self.now();
         let view = self.network.view();
-        let mut unknown = Vec::new();
-        let mut resets = Vec::new();
+        let mut without_position = Vec::new();
+        let mut timestamp_resets = Vec::new();
         let mut unvalidated = Vec::new();
 
         for partition in self.assignment.lock().iter_mut() {
@@ -57,8 +57,8 @@ impl Fetcher {
 
             let lookup = (TopicPartition::clone(&partition.name), partition.seek_generation);
             match partition.position {
-                ConsumerPosition::Unknown => unknown.push(lookup),
-                ConsumerPosition::Reset(timestamp) => resets.push((lookup, timestamp)),
+                ConsumerPosition::Unknown => without_position.push(lookup),
+                ConsumerPosition::Reset(timestamp) => timestamp_resets.push((lookup, timestamp)),
                 ConsumerPosition::At(_) => match view.leader(&partition.name.topic, partition.name.partition) {
                     Some((leader, leader_epoch)) if partition.needs_validation(leader_epoch) => {
                         let fetch_offset = partition.fetch_offset;
@@ -77,13 +77,13 @@ impl Fetcher {
             partition.is_looking_up_position = true;
         }
 
-        if !unknown.is_empty() {
-            let lookup = unknown.clone();
-            self.spawn_lookup(lookup, |fetcher| async move { fetcher.find_committed(unknown).await });
+        if !without_position.is_empty() {
+            let lookup = without_position.clone();
+            self.spawn_lookup(lookup, |fetcher| async move { fetcher.find_committed(without_position).await });
         }
-        if !resets.is_empty() {
-            let lookup = resets.iter().map(|(lookup, _)| lookup.clone()).collect();
-            self.spawn_lookup(lookup, |fetcher| async move { fetcher.resolve_timestamps(resets).await });
+        if !timestamp_resets.is_empty() {
+            let lookup = timestamp_resets.iter().map(|(lookup, _)| lookup.clone()).collect();
+            self.spawn_lookup(lookup, |fetcher| async move { fetcher.resolve_timestamps(timestamp_resets).await });
         }
         if !unvalidated.is_empty() {
             let lookup = unvalidated.iter().map(|unvalidated| unvalidated.lookup.clone()).collect();

@@ -368,7 +368,7 @@ impl Consumer {
                 }
 
                 let now = self.now();
-                self.without_records(now);
+                self.handle_empty_poll(now);
                 if now >= deadline {
                     return Ok(PollResult::default());
                 }

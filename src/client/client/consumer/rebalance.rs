@@ -17,7 +17,7 @@ impl Consumer {
     /// Advances the membership and applies any assignment changes.
     pub(super) fn advance_membership(&mut self) -> Result<Vec<RebalanceEvent>> {
         // Partitions must not be given up until their final auto-commit has ended.
-        if !self.has_last_commit_ended() {
+        if !self.has_pre_revoke_commit_ended() {
             return Ok(Vec::new());
         }
         if !self.deferred_events.is_empty() {
@@ -103,7 +103,7 @@ impl Consumer {
         }
 
         self.fetcher.start_requests();
-        if self.revoked.is_empty() { events } else { self.after_last_commit(events) }
+        if self.revoked.is_empty() { events } else { self.defer_until_pre_revoke_commit(events) }
     }
 
     /// Keeps the metadata of the subscribed topics fresh.

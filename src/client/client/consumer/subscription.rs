@@ -391,7 +391,7 @@ impl AssignedPartition {
     }
 
     /// Returns whether the partition is ready for another fetch, regardless of whether its broker is busy.
-    pub(super) fn wants_more(&self, now: Duration) -> bool {
+    pub(super) fn is_ready_to_fetch(&self, now: Duration) -> bool {
         let waits = self.is_draining && !self.buffered.is_empty();
         matches!(self.position, ConsumerPosition::At(_))
             && !self.is_skipped()
@@ -413,11 +413,11 @@ impl AssignedPartition {
     /// Handles `OFFSET_OUT_OF_RANGE`, and returns whether the position must be reset. If records are still buffered,
     /// the caller receives them first, and the offset is then fetched again.
     pub(super) fn on_offset_out_of_range(&mut self) -> bool {
-        !self.drain_first()
+        !self.pause_until_drained()
     }
 
     /// Pauses fetching until the caller has consumed the buffered records. Returns whether there are any.
-    pub(super) fn drain_first(&mut self) -> bool {
+    pub(super) fn pause_until_drained(&mut self) -> bool {
         self.is_draining = !self.buffered.is_empty();
         self.is_draining
     }
@@ -458,7 +458,7 @@ impl AssignedPartition {
     }
 
     /// Ties the position to the topic with this id. Returns `false` if the position belongs to a different topic id.
-    pub(super) fn enter_topic(&mut self, id: Uuid) -> bool {
+    pub(super) fn bind_to_topic_id(&mut self, id: Uuid) -> bool {
         if self.topic_id.is_zero() {
             self.topic_id = id;
         }

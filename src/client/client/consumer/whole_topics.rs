@@ -23,18 +23,18 @@ impl Consumer {
             let allow_auto_create = self.config.allow_auto_create;
             let timeout = self.config.api_timeout;
 
-            let mut whole = Vec::new();
+            let mut partition_counts = Vec::new();
             for topic in topics {
                 let name: Arc<str> = topic.as_str().into();
                 match self.network.topic_with_missing_timeout(&name, allow_auto_create, timeout, MISSING).await {
-                    Ok(view) => whole.push((name, view.partitions.len())),
-                    Err(error) if error.is_missing_topic() && timeout > MISSING => whole.push((name, 0)),
+                    Ok(view) => partition_counts.push((name, view.partitions.len())),
+                    Err(error) if error.is_missing_topic() && timeout > MISSING => partition_counts.push((name, 0)),
                     Err(error) => return Err(error),
                 }
             }
 
-            self.assign(whole.iter().flat_map(|(topic, count)| all_partitions(topic, *count)))?;
-            self.whole_topics = whole;
+            self.assign(partition_counts.iter().flat_map(|(topic, count)| all_partitions(topic, *count)))?;
+            self.whole_topics = partition_counts;
             for topic in self.missing_topics() {
                 tracing::warn!("topic {topic} does not exist: the consumer will start reading once it is created");
             }

@@ -162,7 +162,7 @@ impl RecordAccumulator {
         topic: &TopicBatchQueues,
         record: &ProducerRecord<'_>,
         batch_size: usize,
-        view: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
+        topic_metadata: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
         on_appended: impl FnOnce(&Arc<BatchDeliveryHandle>, u32, Timestamp) -> T,
     ) -> Result<T, RecordAppendRejection> {
         if self.is_closed.load(Ordering::Acquire) {
@@ -172,9 +172,9 @@ impl RecordAccumulator {
             transactions.check_accepts_records().map_err(RecordAppendRejection::Never)?;
         }
 
-        let bound = record_size_bound(record);
-        if bound > self.config.max_request_size || bound > self.memory.limit {
-            return Err(RecordAppendRejection::Never(self.too_large_error(bound)));
+        let max_record_size = record_size_bound(record);
+        if max_record_size > self.config.max_request_size || max_record_size > self.memory.limit {
+            return Err(RecordAppendRejection::Never(self.too_large_error(max_record_size)));
         }
 
         let count = topic.partition_count;
@@ -182,9 +182,9 @@ impl RecordAccumulator {
             Some(partition) => partition,
             None if count == 1 => 0,
             None => partition_of_key(self.config.partitioner, record.key, count).unwrap_or_else(|| {
-                topic
-                    .sticky_partitioner
-                    .next_partition(bound, self.config.batch_size, || random_partition(view().as_deref(), count))
+                topic.sticky_partitioner.next_partition(max_record_size, self.config.batch_size, || {
+                    random_partition(topic_metadata().as_deref(), count)
+                })
             }),
         };
         let queue = usize::try_from(partition)
@@ -209,17 +209,17 @@ impl RecordAccumulator {
             return Err(RecordAppendRejection::Never(transactions.rejection_error()));
         }
 
-        if !matches!(&inner.open_batch, Some(open) if open.builder.has_room(bound, open.batch_size)) {
-            // A partition that has just filled a batch is busy, so its next batch may be larger.
+        if !matches!(&inner.open_batch, Some(open) if open.builder.has_room(max_record_size, open.batch_size)) {
+            // On a busy partition, a batch that directly follows a full one is allocated larger.
             let mut batch_size = batch_size;
             if let Some(full) = inner.open_batch.take() {
                 batch_size = batch_size.max(queue.busy_batch_size.load(Ordering::Relaxed));
                 inner.full_batches.push_back(full);
                 self.sender_wakeup.notify_one();
             }
-            inner.open_batch = Some(self.open_batch(topic, queue, bound, batch_size)?);
+            inner.open_batch = Some(self.open_batch(topic, queue, max_record_size, batch_size)?);
             // Add the queue to the sender's ready list, unless it is already there.
-            if !std::mem::replace(&mut inner.is_listed, true) {
+            if !std::mem::replace(&mut inner.is_in_ready_list, true) {
                 self.ready_queues.lock().push(queue.clone());
                 self.sender_wakeup.notify_one();
             }
@@ -246,18 +246,18 @@ impl RecordAccumulator {
         Ok(result)
     }
 
-    /// Reserves memory for a new batch with room for at least one record of `bound` bytes.
+    /// Reserves memory for a new batch with room for at least one record of `max_record_size` bytes.
     #[cold]
     fn open_batch(
         &self,
         topic: &TopicBatchQueues,
         queue: &UnsentBatchQueue,
-        bound: usize,
+        max_record_size: usize,
         batch_size: usize,
     ) -> Result<UnsentBatch, RecordAppendRejection> {
         self.max_batch_size.fetch_max(batch_size, Ordering::AcqRel);
 
-        let size = batch_size.max(bound + strandline_record::HEADER_LEN);
+        let size = batch_size.max(max_record_size + strandline_record::HEADER_LEN);
         if !self.memory.reserve(size) {
             // Wake the sender so that open batches stop lingering: no records can be added until memory is freed.
             self.sender_wakeup.notify_one();

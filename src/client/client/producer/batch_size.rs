@@ -65,8 +65,8 @@ pub(super) struct AdaptiveBatchSize {
 }
 
 enum AdaptiveBatchSizeState {
-    Small,
-    Asking(JoinHandle<Option<ProduceSizeLimits>>),
+    Initial,
+    FetchingLimits(JoinHandle<Option<ProduceSizeLimits>>),
     Settled,
 }
 
@@ -81,7 +81,7 @@ impl AdaptiveBatchSize {
         AdaptiveBatchSize {
             bytes: config.batch_size,
             state: if config.may_grow_batches {
-                AdaptiveBatchSizeState::Small
+                AdaptiveBatchSizeState::Initial
             } else {
                 AdaptiveBatchSizeState::Settled
             },
@@ -91,33 +91,33 @@ impl AdaptiveBatchSize {
     /// Grows the size once `batches` shows that the table is large and the limits have arrived. Never blocks.
     pub(super) fn adjust(&mut self, producer: &Producer, topic: &Arc<str>, partitions: usize, batches: usize) {
         match &mut self.state {
-            AdaptiveBatchSizeState::Small if batches >= LARGE_TABLE_BATCHES => {
+            AdaptiveBatchSizeState::Initial if batches >= LARGE_TABLE_BATCHES => {
                 let admin = Admin::with_network(producer.network.clone(), producer.config.request_timeout);
                 // Assume no batch limit here: unlike the coalescing limit, this size does not shrink after a rejection.
                 let assumed = AssumedLimits { batch: None, ..AssumedLimits::new(&producer.config) };
                 self.state = match replica_brokers(&producer.network.view(), topic) {
                     Some(brokers) => {
                         let request = producer.network.spawn(fetch_size_limits(admin, topic.clone(), brokers, assumed));
-                        AdaptiveBatchSizeState::Asking(request)
+                        AdaptiveBatchSizeState::FetchingLimits(request)
                     }
                     None => AdaptiveBatchSizeState::Settled,
                 };
             }
-            AdaptiveBatchSizeState::Asking(request) => {
+            AdaptiveBatchSizeState::FetchingLimits(request) => {
                 let Some(answer) = request.now_or_never() else { return };
                 if let Ok(Some(limits)) = answer {
                     self.bytes = grown_batch_size(&producer.config, &limits, partitions);
                 }
                 self.state = AdaptiveBatchSizeState::Settled;
             }
-            AdaptiveBatchSizeState::Small | AdaptiveBatchSizeState::Settled => {}
+            AdaptiveBatchSizeState::Initial | AdaptiveBatchSizeState::Settled => {}
         }
     }
 }
 
 impl Drop for AdaptiveBatchSize {
     fn drop(&mut self) {
-        if let AdaptiveBatchSizeState::Asking(request) = &self.state {
+        if let AdaptiveBatchSizeState::FetchingLimits(request) = &self.state {
             request.abort();
         }
     }

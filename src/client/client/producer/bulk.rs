@@ -193,8 +193,8 @@ impl<'a> BulkProducer<'a> {
     fn append(&mut self, number: u64, record: &ProducerRecord<'_>) -> std::result::Result<(), RecordAppendRejection> {
         let BulkProducer { producer, topic, queues, tracker, batch_size, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
-        let taken = |batch: &Arc<BatchDeliveryHandle>, index, _| tracker.track_record(batch, index, number);
-        producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, taken)
+        let on_appended = |batch: &Arc<BatchDeliveryHandle>, index, _| tracker.track_record(batch, index, number);
+        producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, on_appended)
     }
 
     /// Retries a rejected record, blocking for buffer memory or topic metadata. Returns `false` if `deadline` passes
@@ -331,7 +331,7 @@ impl<'a> BulkProducer<'a> {
         loop {
             self.tracker.collect_completed();
             // Wait on the newest batch, which usually completes last.
-            let Some(run) = self.tracker.closed_batches.last() else {
+            let Some(newest) = self.tracker.closed_batches.last() else {
                 self.tracker.report.failed.sort_by_key(|(number, _)| *number);
                 return true;
             };
@@ -343,7 +343,7 @@ impl<'a> BulkProducer<'a> {
 
             let (sender, done) = tokio::sync::oneshot::channel();
             // Any record's future can wait for the batch, so use the first. Its timestamp is never read.
-            run.batch.delivery(0, -1).on_batch_done(move || {
+            newest.batch.delivery(0, -1).on_batch_done(move || {
                 let _ = sender.send(());
             });
             connector.runtime.block_on(async {
@@ -429,23 +429,23 @@ impl BulkDeliveryTracker {
     }
 
     /// Adds a completed batch's results to the report.
-    fn report_batch(&mut self, mut run: BulkProducerBatchRecords) {
-        let written = self.report.written.entry(run.batch.partition());
-        match (run.batch.written_base_offset(), &run.records[..]) {
+    fn report_batch(&mut self, mut batch_records: BulkProducerBatchRecords) {
+        let written = self.report.written.entry(batch_records.batch.partition());
+        match (batch_records.batch.written_base_offset(), &batch_records.records[..]) {
             // The batch was written as a whole, so the records' results need not be checked individually.
             (Some(base), [(first, _), ..]) => {
-                let last = run.records.last().map_or(*first, |(last, _)| *last);
+                let last = batch_records.records.last().map_or(*first, |(last, _)| *last);
                 let offset_of = |index: u32| base.map(|base| base + i64::from(index));
-                written.or_default().add(run.records.len() as u64, offset_of(*first), offset_of(last));
+                written.or_default().add(batch_records.records.len() as u64, offset_of(*first), offset_of(last));
             }
             _ => {
                 let mut summary = PartitionWriteSummary::default();
-                for (index, distance) in &run.records {
-                    let delivery = run.batch.delivery(*index, -1);
+                for (index, number_delta) in &batch_records.records {
+                    let delivery = batch_records.batch.delivery(*index, -1);
                     match delivery.peek() {
                         Some(Ok(delivered)) => summary.add(1, delivered.offset, delivered.offset),
                         Some(Err(error)) => {
-                            self.report.failed.push((run.first_number + u64::from(*distance), error));
+                            self.report.failed.push((batch_records.first_number + u64::from(*number_delta), error));
                             self.report.deliveries.push(delivery);
                         }
                         // Unreachable, because the batch is complete.
@@ -459,8 +459,8 @@ impl BulkDeliveryTracker {
         }
 
         // Reuse the allocation for a later batch.
-        run.records.clear();
-        self.spare_lists.push(run.records);
+        batch_records.records.clear();
+        self.spare_lists.push(batch_records.records);
     }
 }
 

@@ -228,13 +228,13 @@ impl BatchDeliveryHandle {
     }
 
     /// Changes the state, and wakes waiting tasks. Runs the callbacks if the batch is done, and otherwise returns them.
-    fn set_state(&self, settled: BatchDeliveryState) -> Vec<DeliveryCallback> {
-        let is_done = matches!(settled, BatchDeliveryState::Done(..));
+    fn set_state(&self, new_state: BatchDeliveryState) -> Vec<DeliveryCallback> {
+        let is_done = matches!(new_state, BatchDeliveryState::Done(..));
         let mut state = self.state.lock();
         if !matches!(*state, BatchDeliveryState::Waiting { .. }) {
             return Vec::new();
         }
-        let previous = std::mem::replace(&mut *state, settled);
+        let previous = std::mem::replace(&mut *state, new_state);
         drop(state);
 
         let BatchDeliveryState::Waiting { wakers, callbacks } = previous else { return Vec::new() };
@@ -256,10 +256,10 @@ impl BatchDeliveryHandle {
                 drop(state);
                 callback();
             }
-            BatchDeliveryState::Joined(whole, _) => {
-                let whole = whole.clone();
+            BatchDeliveryState::Joined(merged_batch, _) => {
+                let merged_batch = merged_batch.clone();
                 drop(state);
-                whole.on_done(callback);
+                merged_batch.on_done(callback);
             }
             BatchDeliveryState::Split(_, parts) => {
                 let [first, second] = parts.clone();
@@ -347,14 +347,14 @@ impl RecordDeliveryFuture {
                         }
                         return Some(result);
                     }
-                    BatchDeliveryState::Split(cut, parts) => {
-                        let (part, index_in_part) = cut.locate(index);
+                    BatchDeliveryState::Split(split_point, parts) => {
+                        let (part, index_in_part) = split_point.locate(index);
                         index = index_in_part;
                         parts[part].clone()
                     }
-                    BatchDeliveryState::Joined(whole, start) => {
+                    BatchDeliveryState::Joined(merged_batch, start) => {
                         index += *start;
-                        whole.clone()
+                        merged_batch.clone()
                     }
                 }
             };

@@ -115,15 +115,15 @@ impl ProducerStateMachine {
         self.deliver_results(now);
 
         let Some(transactions) = &self.accumulator.transactions else { return };
-        let partitions = &mut self.scheduler;
+        let scheduler = &mut self.scheduler;
         // The lock keeps the transaction from ending here, so no batch of the next transaction can be failed by
         // mistake.
         transactions.handle_event(|transaction| {
             if let Some(error) = transaction.failure() {
                 let scope = if transaction.keeps_sent_batches() { FailureScope::NeverSent } else { FailureScope::All };
-                partitions.fail_waiting(&error, scope);
+                scheduler.fail_waiting(&error, scope);
             }
-            partitions.set_identity(transaction.identity());
+            scheduler.set_identity(transaction.identity());
         });
 
         self.deliver_results(now);
@@ -144,7 +144,7 @@ impl ProducerStateMachine {
             return requests.into_iter().map(|(node, sent)| self.build_request(node, sent)).collect();
         };
 
-        let is_transaction_v2 = transactions.handle_event(|transaction| transaction.raises_epoch());
+        let is_transaction_v2 = transactions.handle_event(|transaction| transaction.uses_transaction_v2());
         let may_write = |topic: &str, partition| {
             // With transaction version 2, producing to a partition adds it to the transaction implicitly.
             is_transaction_v2 || {

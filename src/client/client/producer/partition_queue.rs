@@ -33,7 +33,7 @@ pub struct UnsentBatchQueue {
 pub(super) struct UnsentBatchQueueState {
     pub(super) open_batch: Option<UnsentBatch>,
     pub(super) full_batches: VecDeque<UnsentBatch>,
-    pub(super) is_listed: bool,
+    pub(super) is_in_ready_list: bool,
 }
 
 /// A batch that was not sent yet.
@@ -124,7 +124,7 @@ impl UnsentBatchQueue {
         match &inner.open_batch {
             Some(open) => Some(open.created_at + linger),
             None => {
-                inner.is_listed = false;
+                inner.is_in_ready_list = false;
                 None
             }
         }

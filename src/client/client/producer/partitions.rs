@@ -44,7 +44,7 @@ use crate::{ClientError, Result};
 use partition::{BatchDrainContext, PartitionProduceState, PartitionSendAction, ProducerIdAndEpoch, SealedBatch};
 
 /// The first version of Produce that identifies topics by id.
-const TOPIC_IDS: i16 = 13;
+const TOPIC_IDS_MIN_VERSION: i16 = 13;
 
 /// A batch in a request.
 pub struct InFlightBatch {
@@ -204,7 +204,7 @@ impl ProduceBatchScheduler {
         now: Duration,
         cause: impl Fn(&UnsentBatchQueue, Option<&ClientError>) -> Option<ClientError>,
     ) {
-        let Some(oldest) = now.checked_sub(self.config.delivery_timeout) else {
+        let Some(expiry_cutoff) = now.checked_sub(self.config.delivery_timeout) else {
             return;
         };
 
@@ -218,7 +218,7 @@ impl ProduceBatchScheduler {
             let what = format!("delivery to {}", partition.name());
             let cause = cause(&partition.queue, partition.last_error.as_ref());
             let error = ClientError::timeout(what, self.config.delivery_timeout).with_cause(cause);
-            self.fail_older(slot, oldest, &error, FailureScope::All);
+            self.fail_older(slot, expiry_cutoff, &error, FailureScope::All);
         }
     }
 
@@ -250,29 +250,29 @@ impl ProduceBatchScheduler {
         }
         self.identity = identity;
         if identity.is_some() {
-            self.close_gaps(EpochBump::Forbidden);
+            self.close_sequence_gaps(EpochBump::Forbidden);
         }
     }
 
     /// Restarts partitions with a sequence gap under a new epoch. If they already use the current epoch, bumps it
     /// first, provided that `epoch_bump` allows it.
-    fn close_gaps(&mut self, epoch_bump: EpochBump) {
+    fn close_sequence_gaps(&mut self, epoch_bump: EpochBump) {
         if !std::mem::take(&mut self.has_gaps) {
             return;
         }
-        let may_raise = epoch_bump == EpochBump::Allowed;
+        let may_bump_epoch = epoch_bump == EpochBump::Allowed;
 
         self.partitions.iter_mut().for_each(PartitionProduceState::set_aside_after_removal);
         let gapped_slots: Vec<usize> =
             (0..self.partitions.len()).filter(|slot| self.partitions[*slot].needs_epoch()).collect();
         self.has_gaps = self.partitions.iter().any(PartitionProduceState::has_gap);
         let Some(mut identity) = self.identity else {
-            self.producer_id_request.is_needed |= may_raise && !gapped_slots.is_empty();
+            self.producer_id_request.is_needed |= may_bump_epoch && !gapped_slots.is_empty();
             return;
         };
 
         if gapped_slots.iter().any(|slot| self.partitions[*slot].identity() == Some(identity)) {
-            if !may_raise {
+            if !may_bump_epoch {
                 return;
             }
             // The epochs are exhausted, so a new producer id is needed.
@@ -303,7 +303,7 @@ impl ProduceBatchScheduler {
         mut may_write: impl FnMut(&str, i32) -> bool,
     ) -> Vec<(NodeId, Vec<InFlightBatch>)> {
         if self.config.transactional.is_none() {
-            self.close_gaps(EpochBump::Allowed);
+            self.close_sequence_gaps(EpochBump::Allowed);
         }
 
         let mut requests: BTreeMap<NodeId, (usize, Vec<InFlightBatch>)> = BTreeMap::new();
@@ -350,11 +350,12 @@ impl ProduceBatchScheduler {
                     let topic_id = context.view.topic_id(&self.partitions[slot].queue.topic);
                     sent.push(InFlightBatch { slot, topic_id, sent_at: context.now, sealed });
                 }
-                PartitionSendAction::Later(later) => later.into_iter().for_each(|at| self.wake_no_later_than(at)),
+                PartitionSendAction::Wait(until) => until.into_iter().for_each(|at| self.wake_no_later_than(at)),
                 PartitionSendAction::NeedsIdentity => self.producer_id_request.is_needed = true,
                 PartitionSendAction::Failed(delivery, reserved, cause) => {
                     let error = ClientError::invalid(format!("{}: {cause}", self.partitions[slot].name()));
-                    self.results.fail(delivery, reserved, error, false);
+                    let was_sent = false;
+                    self.results.fail(delivery, reserved, error, was_sent);
                 }
             }
         }
@@ -425,7 +426,7 @@ impl ProduceBatchScheduler {
                 None => {
                     // Newer versions identify topics only by id, so an unknown id requires one that uses names.
                     if topic_id.is_zero() {
-                        max_version = TOPIC_IDS - 1;
+                        max_version = TOPIC_IDS_MIN_VERSION - 1;
                     }
                     topics.push(TopicProduceData {
                         name: Str::from(&*queue.topic),

@@ -100,8 +100,8 @@ impl ProducerBacklog {
     }
 
     /// Accepts a record immediately if possible, and otherwise queues it and returns `None`. Never blocks. For a queued
-    /// record, `taken` supplies the callback that later receives the delivery future. The callback runs on a task and
-    /// must not block.
+    /// record, `make_callback` supplies the callback that later receives the delivery future. The callback runs on a
+    /// task and must not block.
     ///
     /// # Errors
     /// The errors of [`Producer::send`] that are known immediately, and [`ClientError::BufferFull`] if the backlog is
@@ -110,7 +110,7 @@ impl ProducerBacklog {
     pub fn send(
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
-        taken: impl FnOnce() -> RecordAcceptedCallback,
+        make_callback: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<Option<RecordDeliveryFuture>> {
         // A record must not overtake the queued records of its topic.
         let has_backlog = {
@@ -125,7 +125,7 @@ impl ProducerBacklog {
                 Err(ProducerTrySendError::WouldBlock) => {}
             }
         }
-        self.enqueue(record, None, taken).map(|()| None)
+        self.enqueue(record, None, make_callback).map(|()| None)
     }
 
     /// Queues a record whose key and value come from `payload`. Later records to its topic wait behind it.
@@ -147,7 +147,7 @@ impl ProducerBacklog {
         self: &Arc<Self>,
         record: &ProducerRecord<'_>,
         deferred_payload: Option<SerializedKeyValueFuture>,
-        taken: impl FnOnce() -> RecordAcceptedCallback,
+        make_callback: impl FnOnce() -> RecordAcceptedCallback,
     ) -> Result<()> {
         let Producer { config, network, .. } = &self.producer;
         let queued = BackloggedProducerRecord {
@@ -164,7 +164,7 @@ impl ProducerBacklog {
             deadline: network.connector().clock.monotonic() + config.max_block,
             // Call this outside the lock: it may run user code, such as Python's garbage collector, which may also
             // send.
-            on_accepted: taken(),
+            on_accepted: make_callback(),
         };
 
         let size = queued.size();
@@ -190,7 +190,7 @@ impl ProducerBacklog {
 
     /// Sends the queued records of one topic, until there are none.
     async fn drain(self: Arc<Self>, topic: String) {
-        let mut ended = self.is_closed.subscribe();
+        let mut is_closed = self.is_closed.subscribe();
         loop {
             let mut queued = {
                 let mut backlog = self.state.lock();
@@ -209,7 +209,7 @@ impl ProducerBacklog {
                 result = AssertUnwindSafe(sending).catch_unwind() => {
                     result.unwrap_or_else(|_| Err(self.producer.accumulator.closed_error()))
                 }
-                _ = ended.wait_for(|ended| *ended) => Err(self.producer.accumulator.closed_error()),
+                _ = is_closed.wait_for(|is_closed| *is_closed) => Err(self.producer.accumulator.closed_error()),
             };
 
             self.state.lock().bytes -= size;

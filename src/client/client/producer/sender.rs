@@ -35,18 +35,18 @@ enum SenderEvent {
     Produced {
         node: NodeId,
         sent: Vec<InFlightBatch>,
-        answer: Result<ProduceResponse>,
+        outcome: Result<ProduceResponse>,
     },
     Connected {
         node: NodeId,
         result: Result<()>,
     },
-    Refreshed(Result<Arc<MetadataSnapshot>>),
-    Identified(Result<InitProducerIdResponse>),
+    MetadataRefreshed(Result<Arc<MetadataSnapshot>>),
+    ProducerIdResponse(Result<InitProducerIdResponse>),
     /// The maximum size of a topic's coalesced batches.
-    Limited(Arc<str>, usize),
+    BatchLimitFetched(Arc<str>, usize),
     /// The response to a transactional request.
-    Coordinated(Result<TxnResponse>),
+    TransactionResponse(Result<TxnResponse>),
 }
 
 /// The state of the metadata refresh.
@@ -178,7 +178,7 @@ impl ProducerSender {
         let network = self.network.clone();
         let topics = self.accumulator.topics();
         self.tasks.push(Box::pin(async move {
-            SenderEvent::Identified(init_producer_id(&network, &request, &topics).await)
+            SenderEvent::ProducerIdResponse(init_producer_id(&network, &request, &topics).await)
         }));
     }
 
@@ -186,7 +186,8 @@ impl ProducerSender {
         let Some(call) = self.machine.next_transaction_request(now) else { return };
         let Some(transactions) = self.accumulator.transactions.clone() else { return };
         let network = self.network.clone();
-        self.tasks.push(Box::pin(async move { SenderEvent::Coordinated(transactions.send(&network, call).await) }));
+        self.tasks
+            .push(Box::pin(async move { SenderEvent::TransactionResponse(transactions.send(&network, call).await) }));
     }
 
     /// Logs the unobserved failures that are due, and returns the time of the next report.
@@ -204,14 +205,14 @@ impl ProducerSender {
         self.brokers.on_request_sent(node, now);
         self.count_request(now, &outgoing.batches);
 
-        let posted = self.queue_request(&outgoing);
+        let queued = self.queue_request(&outgoing);
         let sent = outgoing.batches;
-        match posted {
+        match queued {
             Ok(reply) => {
                 let timeout = self.config.request_timeout;
                 self.tasks.push(Box::pin(async move {
-                    let answer = reply.wait(timeout).await;
-                    SenderEvent::Produced { node, sent, answer }
+                    let outcome = reply.wait(timeout).await;
+                    SenderEvent::Produced { node, sent, outcome }
                 }));
             }
             Err(error) => self.on_produce_response(now, node, sent, Err(error)),
@@ -254,7 +255,7 @@ impl ProducerSender {
     fn handle_event(&mut self, event: SenderEvent) {
         let now = self.now();
         match event {
-            SenderEvent::Produced { node, sent, answer } => self.on_produce_response(now, node, sent, answer),
+            SenderEvent::Produced { node, sent, outcome } => self.on_produce_response(now, node, sent, outcome),
             SenderEvent::Connected { node, result } => {
                 self.brokers.on_connect_result(node, result.as_ref().err(), now, self.config.retry);
                 if let Err(error) = result {
@@ -263,7 +264,7 @@ impl ProducerSender {
                     self.metadata_refresh.is_needed = true;
                 }
             }
-            SenderEvent::Refreshed(result) => {
+            SenderEvent::MetadataRefreshed(result) => {
                 self.metadata_refresh.is_sent = false;
                 match result {
                     Ok(view) => {
@@ -282,9 +283,9 @@ impl ProducerSender {
                 // Back off even after a success, because the response may still report a partition without a leader.
                 self.metadata_refresh.not_before = now + self.config.retry.after(self.metadata_refresh.failures.max(1));
             }
-            SenderEvent::Identified(answer) => self.machine.on_producer_id_response(now, answer),
-            SenderEvent::Limited(topic, size) => self.machine.set_max_batch_size(&topic, size),
-            SenderEvent::Coordinated(answer) => self.machine.on_transaction_response(now, answer),
+            SenderEvent::ProducerIdResponse(outcome) => self.machine.on_producer_id_response(now, outcome),
+            SenderEvent::BatchLimitFetched(topic, size) => self.machine.set_max_batch_size(&topic, size),
+            SenderEvent::TransactionResponse(outcome) => self.machine.on_transaction_response(now, outcome),
         }
     }
 
@@ -347,7 +348,7 @@ impl ProducerSender {
         self.metadata_refresh.is_needed |= output.wants_metadata;
         for topic in output.topics_needing_limits {
             let size = batch_size::max_coalesced_size(self.network.clone(), self.config.clone(), topic.clone());
-            self.tasks.push(Box::pin(async move { SenderEvent::Limited(topic, size.await) }));
+            self.tasks.push(Box::pin(async move { SenderEvent::BatchLimitFetched(topic, size.await) }));
         }
         for (name, error) in output.status_changes {
             match error {
@@ -376,7 +377,9 @@ impl ProducerSender {
         self.metadata_refresh.is_sent = true;
         let network = self.network.clone();
         let refreshing = async move {
-            SenderEvent::Refreshed(network.refresh_with_auto_create(MetadataRequestScope::Topics(&topics), true).await)
+            SenderEvent::MetadataRefreshed(
+                network.refresh_with_auto_create(MetadataRequestScope::Topics(&topics), true).await,
+            )
         };
         self.tasks.push(Box::pin(refreshing));
         None

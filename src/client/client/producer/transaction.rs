@@ -144,9 +144,9 @@ pub struct TxnStateMachine {
     current: CurrentTransaction,
     identity: Option<ProducerIdAndEpoch>,
     /// Whether the cluster uses `transaction.version` 2, in which every EndTxn bumps the epoch.
-    raises_epoch: bool,
+    uses_transaction_v2: bool,
     /// Whether `transaction.version` has been fetched since the last InitProducerId.
-    knows_protocol: bool,
+    has_fetched_txn_version: bool,
     /// If the coordinator may still have an open transaction, the `committed` flag of an EndTxn to send before the next
     /// transaction. It is `true` only to repeat a commit that has already happened.
     unresolved_commit_flag: Option<bool>,
@@ -176,8 +176,8 @@ impl TxnStateMachine {
             phase: TransactionPhase::Idle,
             current: CurrentTransaction::default(),
             identity: None,
-            raises_epoch: false,
-            knows_protocol: false,
+            uses_transaction_v2: false,
+            has_fetched_txn_version: false,
             unresolved_commit_flag: None,
             needs_new_epoch: false,
             fatal_error: None,
@@ -211,8 +211,8 @@ impl TxnStateMachine {
     }
 
     /// Returns whether the cluster uses `transaction.version` 2.
-    pub(crate) fn raises_epoch(&self) -> bool {
-        self.raises_epoch
+    pub(crate) fn uses_transaction_v2(&self) -> bool {
+        self.uses_transaction_v2
     }
 
     /// Returns the producer id and epoch for new batches; `None` if no new batch may be sent.
@@ -233,7 +233,7 @@ impl TxnStateMachine {
     /// Returns whether batches that were already sent are still retried after a failure, until their outcome is known.
     /// With `transaction.version` 2 this is unnecessary, because the next epoch fences them.
     pub(crate) fn keeps_sent_batches(&self) -> bool {
-        !self.raises_epoch && self.fatal_error.is_none()
+        !self.uses_transaction_v2 && self.fatal_error.is_none()
     }
 
     /// Returns the error that explains why records are currently rejected.
@@ -245,14 +245,15 @@ impl TxnStateMachine {
 
     /// Begins a transaction.
     pub fn begin(&mut self, now: Duration) -> TxnOperationId {
-        let waiting = self.waiting_call(now);
+        let waiting = self.register_operation(now);
         let rejection = match &self.phase {
             _ if self.fatal_error.is_some() => self.fatal_error.clone(),
             TransactionPhase::Idle | TransactionPhase::Ended { .. } => None,
-            // The previous transaction's outcome is unknown and no caller waits for it, so abort it first.
+            // The previous transaction's outcome is unknown and no caller waits for it. Send an abort first, which has
+            // no effect if it was committed.
             TransactionPhase::Ending { waiting: None, .. } => {
                 self.unresolved_commit_flag = Some(false);
-                self.needs_new_epoch = !self.raises_epoch;
+                self.needs_new_epoch = !self.uses_transaction_v2;
                 None
             }
             TransactionPhase::Beginning(_) | TransactionPhase::Open | TransactionPhase::Ending { .. } => {
@@ -277,7 +278,7 @@ impl TxnStateMachine {
         offsets: &TxnOffsets,
         now: Duration,
     ) -> TxnOperationId {
-        let operation = self.waiting_call(now);
+        let operation = self.register_operation(now);
         if !self.accepts_records() {
             let refusal = self.rejection_error();
             self.complete_operation(operation, Err(refusal));
@@ -331,7 +332,7 @@ impl TxnStateMachine {
 
     /// Commits or aborts the transaction. All of its batches must have completed.
     pub fn end(&mut self, committed: bool, now: Duration) -> TxnOperationId {
-        let waiting = self.waiting_call(now);
+        let waiting = self.register_operation(now);
         if !committed {
             self.abandon();
         }
@@ -373,7 +374,7 @@ impl TxnStateMachine {
         waiting.ticket
     }
 
-    fn waiting_call(&mut self, now: Duration) -> PendingTxnOperation {
+    fn register_operation(&mut self, now: Duration) -> PendingTxnOperation {
         self.last_ticket += 1;
         PendingTxnOperation { ticket: TxnOperationId(self.last_ticket), deadline: now + self.max_block }
     }
@@ -385,7 +386,7 @@ impl TxnStateMachine {
     /// Returns whether batches may be sent to a partition. If the partition must first be added to the transaction,
     /// schedules that request.
     pub(crate) fn may_write(&mut self, partition: &TopicPartition) -> bool {
-        let may_write = self.raises_epoch || self.current.added_partitions.contains(partition);
+        let may_write = self.uses_transaction_v2 || self.current.added_partitions.contains(partition);
         if !may_write && self.is_committable() && !self.current.partitions_to_add.contains(partition) {
             self.current.partitions_to_add.insert(partition.clone());
         }
@@ -425,14 +426,14 @@ impl TxnStateMachine {
     /// Fails all pending calls, because the producer is closed.
     pub(crate) fn shut_down(&mut self, closed: ClientError) {
         self.fail(closed.clone());
-        if let Some(waiting) = self.new_operation() {
+        if let Some(waiting) = self.pending_operation() {
             self.complete_operation(waiting, Err(closed.clone()));
         }
         self.phase = TransactionPhase::Idle;
         self.fatal_error = Some(closed);
     }
 
-    fn new_operation(&self) -> Option<PendingTxnOperation> {
+    fn pending_operation(&self) -> Option<PendingTxnOperation> {
         match self.phase {
             TransactionPhase::Beginning(waiting) => Some(waiting),
             TransactionPhase::Ending { waiting, .. } => waiting,

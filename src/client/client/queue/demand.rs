@@ -59,7 +59,7 @@ impl ShareFetchDemand {
     }
 
     /// Returns whether any caller is waiting for a record.
-    pub(super) fn is_urgent(&self) -> bool {
+    pub(super) fn has_waiting_callers(&self) -> bool {
         self.waiting_callers > 0
     }
 
@@ -98,9 +98,9 @@ impl ShareFetchDemand {
 
         // Prefetch as many records as were taken recently, plus one for each waiting caller.
         let recent: usize = self.recent_takes.iter().map(|(_, count)| count).sum();
-        let batch = if self.is_urgent() { self.batch_size } else { 0 };
+        let batch = if self.has_waiting_callers() { self.batch_size } else { 0 };
         let wanted = (recent + self.waiting_callers).max(batch).min(max_records);
-        let position = self.brokers_with_records.iter().position(|(rich, _)| *rich == node);
+        let position = self.brokers_with_records.iter().position(|(broker, _)| *broker == node);
         let requested: usize =
             if position.is_some() { self.brokers_with_records.iter().map(|(_, records)| records).sum() } else { 0 };
         let available = ready + requested;
@@ -160,10 +160,10 @@ mod tests {
         assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(0)), None);
         demand.begin_wait();
         assert_eq!(demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(0)), want(1, true));
-        assert_eq!((demand.is_urgent(), demand.lapses_at()), (true, None));
+        assert_eq!((demand.has_waiting_callers(), demand.lapses_at()), (true, None));
         demand.end_wait(ms(1));
         demand.on_record_taken(ms(1));
-        assert_eq!((demand.is_urgent(), demand.lapses_at()), (false, Some(ms(5_001))));
+        assert_eq!((demand.has_waiting_callers(), demand.lapses_at()), (false, Some(ms(5_001))));
         assert_eq!(
             demand.next_fetch_limits(1, 0, MAX_RECORDS, ms(1)),
             want(1, true),

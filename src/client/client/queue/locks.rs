@@ -166,11 +166,11 @@ impl AcquisitionLocks {
         may_renew: bool,
         now: Duration,
     ) -> Vec<AcknowledgedRange> {
-        let mut reports = Vec::new();
+        let mut acknowledgements = Vec::new();
         for ((_, partition), locked) in self.partitions_on(node) {
             let partition = *partition;
             let decided = std::mem::take(&mut locked.unsent_acknowledgements);
-            reports.extend(decided.from(0).map(|run| AcknowledgedRange {
+            acknowledgements.extend(decided.from(0).map(|run| AcknowledgedRange {
                 partition,
                 first: run.first,
                 last: run.last,
@@ -178,24 +178,24 @@ impl AcquisitionLocks {
             }));
 
             if may_renew {
-                let due: Vec<(Offset, Offset)> = locked
+                let due_renewals: Vec<(Offset, Offset)> = locked
                     .unacknowledged
                     .from(0)
                     .filter(|run| *run.value <= now)
                     .map(|run| (run.first, run.last))
                     .collect();
-                for (first, last) in due {
+                for (first, last) in due_renewals {
                     // Do not renew the lock again until the response arrives.
                     locked.unacknowledged.change(first, last, |run| *run.value = Duration::MAX);
-                    reports.push(AcknowledgedRange { partition, first, last, kind: AcknowledgeType::Renew });
+                    acknowledgements.push(AcknowledgedRange { partition, first, last, kind: AcknowledgeType::Renew });
                 }
             }
         }
 
         self.partitions
             .retain(|_, locked| !locked.unacknowledged.is_empty() || !locked.unsent_acknowledgements.is_empty());
-        reports.sort_unstable_by_key(|report| (report.partition, report.first));
-        reports
+        acknowledgements.sort_unstable_by_key(|range| (range.partition, range.first));
+        acknowledgements
     }
 
     /// Handles the response to a renewal. A lock that was not renewed is lost.

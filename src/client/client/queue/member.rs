@@ -36,7 +36,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) -> JoinHandle<()> {
         let mut failures = 0;
         while let Some(inner) = Weak::upgrade(&weak) {
             let mut revisions = inner.revision.subscribe();
-            if inner.state.lock().is_over() {
+            if inner.state.lock().is_closing_or_failed() {
                 // Wait for the readers' final acknowledgements first, because a broker releases the records of a member
                 // that has left.
                 let readers = std::mem::take(&mut inner.state.lock().readers);
@@ -95,8 +95,8 @@ async fn wait_for_next_step(
         let Some(inner) = weak.upgrade() else { return false };
 
         let state = inner.state.lock();
-        let should_rejoin = (member.epoch == 0 || member.is_unsubscribed) && state.demand.is_urgent();
-        if state.is_over() || (!is_backing_off && (state.are_leaders_stale || should_rejoin)) {
+        let should_rejoin = (member.epoch == 0 || member.is_unsubscribed) && state.demand.has_waiting_callers();
+        if state.is_closing_or_failed() || (!is_backing_off && (state.are_leaders_stale || should_rejoin)) {
             return true;
         }
     }
@@ -132,9 +132,9 @@ impl ShareConsumerInner {
             (state.demand.lapses_at(), has_locks, state.assigned.len())
         };
 
-        // Demand has lapsed: the caller has not asked for a job for a while.
-        let is_busy = demand_lapses_at.is_some_and(|demand_lapses_at| demand_lapses_at <= clock.monotonic());
-        if is_busy && !has_locks {
+        // Demand lapses when the caller has not asked for a job for a while.
+        let has_demand_lapsed = demand_lapses_at.is_some_and(|demand_lapses_at| demand_lapses_at <= clock.monotonic());
+        if has_demand_lapsed && !has_locks {
             self.leave(member).await;
             *member = ShareMembership { is_group_configured: member.is_group_configured, ..ShareMembership::default() };
             self.state.lock().assigned = Arc::default();
@@ -143,14 +143,14 @@ impl ShareConsumerInner {
             return Ok(FOREVER);
         }
 
-        let unsubscribes = is_busy && (member.is_unsubscribed || assigned_count < self.partition_count());
+        let unsubscribes = has_demand_lapsed && (member.is_unsubscribed || assigned_count < self.partition_count());
         if clock.monotonic() >= member.next_heartbeat_at || unsubscribes != member.is_unsubscribed {
             self.send_heartbeat(member, unsubscribes).await?;
         }
 
-        let has_all_leaders = self.read_from_leaders().await?;
+        let has_all_leaders = self.start_missing_readers().await?;
         let wake_at = match demand_lapses_at {
-            Some(demand_lapses_at) if !is_busy => demand_lapses_at.min(member.next_heartbeat_at),
+            Some(demand_lapses_at) if !has_demand_lapsed => demand_lapses_at.min(member.next_heartbeat_at),
             _ => member.next_heartbeat_at,
         };
         let delay = wake_at.saturating_sub(clock.monotonic());
@@ -173,7 +173,10 @@ impl ShareConsumerInner {
         if member.epoch == 0 {
             for topic in &self.config.topics {
                 // Look each topic up first, so that an error identifies the topic.
-                self.network.topic(&Arc::from(topic.as_str()), true, self.network.config().request_timeout).await?;
+                let auto_create = true;
+                self.network
+                    .topic(&Arc::from(topic.as_str()), auto_create, self.network.config().request_timeout)
+                    .await?;
             }
             if !member.is_group_configured {
                 // An older cluster rejects the group's configs with an error that hides the cause.
@@ -242,7 +245,7 @@ impl ShareConsumerInner {
     }
 
     /// Starts any missing readers for the brokers that lead assigned partitions. Returns whether all leaders are known.
-    async fn read_from_leaders(self: &Arc<Self>) -> Result<bool> {
+    async fn start_missing_readers(self: &Arc<Self>) -> Result<bool> {
         let is_stale = std::mem::take(&mut self.state.lock().are_leaders_stale);
         let mut leaders = self.leaders();
         if is_stale || leaders.values().any(Option::is_none) {
@@ -255,7 +258,7 @@ impl ShareConsumerInner {
         let nodes: BTreeSet<NodeId> = leaders.values().copied().flatten().collect();
         let mut state = self.state.lock();
         for node in nodes {
-            if !state.is_over() && state.readers.get(&node).is_none_or(JoinHandle::is_finished) {
+            if !state.is_closing_or_failed() && state.readers.get(&node).is_none_or(JoinHandle::is_finished) {
                 state.readers.insert(node, reader::start(self, node));
             }
         }

@@ -271,7 +271,7 @@ impl ShareConsumer {
         loop {
             let mut confirmed = std::pin::pin!(self.inner.acknowledgements_confirmed.notified());
             confirmed.as_mut().enable();
-            if self.inner.state.lock().is_confirmed() {
+            if self.inner.state.lock().are_acknowledgements_confirmed() {
                 return;
             }
             confirmed.await;
@@ -294,7 +294,7 @@ impl ShareConsumer {
                 // Register before checking the state, so that no notification is missed.
                 arrived.as_mut().enable();
 
-                let until = {
+                let idle_deadline = {
                     let mut state = inner.state.lock();
                     if let Some(error) = &state.fatal_error {
                         return Err(error.clone());
@@ -315,22 +315,22 @@ impl ShareConsumer {
                     }
 
                     // Start the idle timeout only once fetching has begun, because no job can arrive while joining.
-                    let until = idle.map(|idle| state.first_fetch_at.map(|since| since.max(started_at) + idle));
-                    if state.prefetched.is_empty() { until } else { Some(None) }
+                    let idle_deadline = idle.map(|idle| state.first_fetch_at.map(|since| since.max(started_at) + idle));
+                    if state.prefetched.is_empty() { idle_deadline } else { Some(None) }
                 };
                 inner.wake_tasks();
 
                 // `Some(None)` means that the idle deadline cannot be set yet, so check again shortly.
                 let idle = async {
-                    match until {
-                        Some(Some(until)) => clock.sleep_until(until).await,
+                    match idle_deadline {
+                        Some(Some(idle_deadline)) => clock.sleep_until(idle_deadline).await,
                         Some(None) => clock.sleep(RECHECK_INTERVAL).await,
                         None => std::future::pending().await,
                     }
                 };
                 tokio::select! {
                     () = arrived => {}
-                    () = idle => if until.flatten().is_some_and(|until| clock.monotonic() >= until) {
+                    () = idle => if idle_deadline.flatten().is_some_and(|at| clock.monotonic() >= at) {
                         return Ok(ShareConsumerPollStatus::Nothing);
                     }
                 }
@@ -391,7 +391,7 @@ impl ShareConsumer {
     /// Returns whether the queue has stopped returning jobs.
     pub fn is_over(&self) -> bool {
         let state = self.inner.state.lock();
-        state.is_stopped || state.is_over()
+        state.is_stopped || state.is_closing_or_failed()
     }
 
     /// Hands back all unacknowledged jobs, including those already taken, and stops returning jobs.

@@ -42,7 +42,10 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
         loop {
             let started_at = network.connector().clock.monotonic();
             let error = match read(&weak, node).await {
-                Ok(()) => return weak.upgrade().map_or((), |inner| inner.on_session_lost(node, false)),
+                Ok(()) => {
+                    let are_leaders_stale = false;
+                    return weak.upgrade().map_or((), |inner| inner.on_session_lost(node, are_leaders_stale));
+                }
                 Err(error) => error,
             };
 
@@ -51,7 +54,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>, node: NodeId) -> JoinHandle
             if !error.retriable() && !error.code().is_some_and(is_session_lost) {
                 return inner.fail(error);
             }
-            if inner.state.lock().is_over() {
+            if inner.state.lock().is_closing_or_failed() {
                 return;
             }
             drop(inner);
@@ -141,28 +144,29 @@ impl ShareReader {
         let supports_renewal = self.acknowledge_version >= RENEW_VERSION;
 
         let mut state = inner.state.lock();
-        let give_back_at = state.hand_back_expired(now);
-        let is_done = state.is_over() || (partitions.is_empty() && !state.locks.has_locks_on(node));
+        let hand_back_at = state.hand_back_expired(now);
+        let is_done = state.is_closing_or_failed() || (partitions.is_empty() && !state.locks.has_locks_on(node));
         if is_done && !self.session.is_open() {
             return Ok(ShareReaderStep::Exit);
         }
 
-        let mut final_reports = None;
+        let mut final_acknowledgements = None;
         if self.acknowledge_request.is_none() && self.session.is_open() {
-            let may_renew = supports_renewal && !state.is_over();
-            let reports = state.locks.take_acknowledgements(node, may_renew, now);
+            let may_renew = supports_renewal && !state.is_closing_or_failed();
+            let acknowledgements = state.locks.take_acknowledgements(node, may_renew, now);
             // Make a pending fetch return first: closing the session under it would cost its records a delivery
             // attempt.
-            let ends_fetch =
-                self.fetch_request.is_some() && !self.is_fetch_superseded && (is_done || state.is_isolating());
+            let must_end_fetch =
+                self.fetch_request.is_some() && !self.is_fetch_superseded && (is_done || state.is_suspect_next());
             if is_done && self.fetch_request.is_none() {
-                final_reports = Some(reports);
-            } else if !reports.is_empty() || ends_fetch {
+                final_acknowledgements = Some(acknowledgements);
+            } else if !acknowledgements.is_empty() || must_end_fetch {
                 self.is_fetch_superseded = true;
-                let reply =
-                    self.connection.start(&self.session.acknowledge(&reports, false), self.acknowledge_version)?;
+                let closes_session = false;
+                let request = self.session.acknowledge(&acknowledgements, closes_session);
+                let reply = self.connection.start(&request, self.acknowledge_version)?;
                 self.acknowledge_request = Some(Box::pin(reply.wait(self.timeout)));
-                self.sent_acknowledgements = reports;
+                self.sent_acknowledgements = acknowledgements;
             }
         }
 
@@ -181,20 +185,20 @@ impl ShareReader {
 
         set_pending(&mut state.fetching_brokers, node, self.fetch_request.is_some());
         set_pending(&mut state.acknowledging_brokers, node, self.acknowledge_request.is_some());
-        if state.is_confirmed() {
+        if state.are_acknowledgements_confirmed() {
             inner.acknowledgements_confirmed.notify_waiters();
             // A record that may crash its worker is held back until no request is pending, so announce it now.
-            if state.is_isolating() && state.fetching_brokers.is_empty() {
+            if state.is_suspect_next() && state.fetching_brokers.is_empty() {
                 inner.record_arrived.notify_waiters();
             }
         }
 
-        if let Some(reports) = final_reports {
-            return Ok(ShareReaderStep::CloseSession(reports));
+        if let Some(acknowledgements) = final_acknowledgements {
+            return Ok(ShareReaderStep::CloseSession(acknowledgements));
         }
         let can_renew = supports_renewal && self.acknowledge_request.is_none();
         let renew_at = if can_renew { state.locks.next_renewal(node) } else { None };
-        Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(give_back_at).min()))
+        Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(hand_back_at).min()))
     }
 }
 
@@ -230,8 +234,10 @@ async fn read(weak: &Weak<ShareConsumerInner>, node: NodeId) -> Result<()> {
         let due = match step {
             ShareReaderStep::Wait(due) => due,
             ShareReaderStep::CloseSession(reports) => {
-                let reply =
-                    reader.connection.start(&reader.session.acknowledge(&reports, true), reader.acknowledge_version)?;
+                let closes_session = true;
+                let reply = reader
+                    .connection
+                    .start(&reader.session.acknowledge(&reports, closes_session), reader.acknowledge_version)?;
                 let response = reply.wait(reader.timeout).await?;
                 inner.on_acknowledge_response(node, &reports, &response, now);
                 return Ok(());
@@ -401,7 +407,7 @@ impl ShareConsumerInner {
     fn on_acknowledge_response(
         &self,
         node: NodeId,
-        reports: &[AcknowledgedRange],
+        acknowledgements: &[AcknowledgedRange],
         response: &ShareAcknowledgeResponse,
         now: Duration,
     ) -> bool {
@@ -413,22 +419,22 @@ impl ShareConsumerInner {
 
         let mut needs_retry = false;
         let mut state = self.state.lock();
-        for report in reports {
+        for range in acknowledgements {
             let code = match response.error_code {
-                ErrorCode::NONE => partition_code(report.partition).unwrap_or(ErrorCode::NONE),
+                ErrorCode::NONE => partition_code(range.partition).unwrap_or(ErrorCode::NONE),
                 code => code,
             };
 
-            let job_count = u64::try_from(report.last - report.first + 1).unwrap_or(0);
+            let job_count = u64::try_from(range.last - range.first + 1).unwrap_or(0);
             // A retry cannot help after a leader change, because the locks are lost with the old leader.
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
-            match (report.kind, code) {
-                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.on_renewal_response(node, *report, true, now),
+            match (range.kind, code) {
+                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.on_renewal_response(node, *range, true, now),
                 (AcknowledgeType::Renew, code) => {
-                    state.locks.on_renewal_response(node, *report, false, now);
+                    state.locks.on_renewal_response(node, *range, false, now);
                     let group = &self.config.group_id;
-                    let index = report.partition.1;
-                    let AcknowledgedRange { first, last, .. } = report;
+                    let index = range.partition.1;
+                    let AcknowledgedRange { first, last, .. } = range;
                     tracing::warn!(
                         "group {group}: the locks of jobs {first} to {last} of partition {index} were not renewed, so \
                          they may run again: {code}"
@@ -440,16 +446,16 @@ impl ShareConsumerInner {
                 }
                 (AcknowledgeType::Release, ErrorCode::NONE) => state.counts.released += job_count,
                 (AcknowledgeType::Reject, ErrorCode::NONE) => state.counts.rejected += job_count,
-                _ if is_temporary && !state.is_over() => {
-                    state.locks.requeue_acknowledgement(node, *report);
+                _ if is_temporary && !state.is_closing_or_failed() => {
+                    state.locks.requeue_acknowledgement(node, *range);
                     needs_retry = true;
                 }
                 // The lock was lost, so the record is available anyway.
                 (AcknowledgeType::HandBack, _) => {}
                 _ => {
                     state.counts.late += job_count;
-                    let index = report.partition.1;
-                    let AcknowledgedRange { first, last, .. } = report;
+                    let index = range.partition.1;
+                    let AcknowledgedRange { first, last, .. } = range;
                     tracing::warn!(
                         "group {}: the broker did not confirm the acknowledgement of jobs {first} to {last} of partition \
                          {index}, so they may run again if their topic still exists: {code}",

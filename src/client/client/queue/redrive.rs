@@ -185,7 +185,8 @@ impl DeadLetterRedrive<'_> {
         Ok(())
     }
 
-    /// Resends one dead letter to its original partition. Skips it if the original is gone or the broker rejects it.
+    /// Resends one dead letter to its original partition. Skips it if that partition is gone, if neither a copy nor the
+    /// original record exists, or if the broker rejects it.
     async fn send_one(&mut self, partition: &TopicPartition, letter: &RecordView<'_>) -> Result<()> {
         let origin = origin(letter).filter(|(name, _)| {
             self.partition_counts.get(&name.topic).is_some_and(|count| (0..*count).contains(&name.partition))

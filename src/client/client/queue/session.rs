@@ -91,15 +91,19 @@ impl ShareSession {
 
     /// Builds a ShareAcknowledge request. With `is_last`, it closes the session, which releases all of this member's
     /// records.
-    pub(super) fn acknowledge(&mut self, reports: &[AcknowledgedRange], is_last: bool) -> ShareAcknowledgeRequest {
+    pub(super) fn acknowledge(
+        &mut self,
+        acknowledgements: &[AcknowledgedRange],
+        is_last: bool,
+    ) -> ShareAcknowledgeRequest {
         let mut batches: BTreeMap<PartitionId, Vec<acknowledge::AcknowledgementBatch>> = BTreeMap::new();
-        for report in reports {
-            batches.entry(report.partition).or_default().push(acknowledge::AcknowledgementBatch {
-                first_offset: report.first,
-                last_offset: report.last,
-                acknowledge_types: vec![report.kind.code()],
-                is_handed_back: report.kind == AcknowledgeType::HandBack,
-                is_dead_letter: report.kind == AcknowledgeType::DeadLetter,
+        for range in acknowledgements {
+            batches.entry(range.partition).or_default().push(acknowledge::AcknowledgementBatch {
+                first_offset: range.first,
+                last_offset: range.last,
+                acknowledge_types: vec![range.kind.code()],
+                is_handed_back: range.kind == AcknowledgeType::HandBack,
+                is_dead_letter: range.kind == AcknowledgeType::DeadLetter,
             });
         }
 
@@ -116,7 +120,7 @@ impl ShareSession {
             group_id: Some(self.group_id.clone()),
             member_id: Some(self.member_id.clone()),
             share_session_epoch: if is_last { FINAL_EPOCH } else { self.next_epoch() },
-            is_renew_ack: reports.iter().any(|report| report.kind == AcknowledgeType::Renew),
+            is_renew_ack: acknowledgements.iter().any(|range| range.kind == AcknowledgeType::Renew),
             topics: topics.collect(),
         }
     }
@@ -160,12 +164,12 @@ pub(super) fn acquired_records(
     let mut fetched = ShareFetchedRecords::default();
     let mut position = 0;
     // For each range, the first offset that has not been accounted for yet.
-    let mut next: Vec<Offset> = acquired.iter().map(|range| range.first_offset).collect();
+    let mut next_offsets: Vec<Offset> = acquired.iter().map(|range| range.first_offset).collect();
     for batch in batches(records).map_while(std::result::Result::ok) {
         let bytes = records.slice(position..position + batch.size_in_bytes());
         position += batch.size_in_bytes();
-        for (range, next) in acquired.iter().zip(&mut next) {
-            let first = batch.base_offset().max(*next);
+        for (range, next_offset) in acquired.iter().zip(&mut next_offsets) {
+            let first = batch.base_offset().max(*next_offset);
             let last = batch.last_offset().min(range.last_offset);
             if first > last || batch.is_control() {
                 continue;
@@ -175,7 +179,7 @@ pub(super) fn acquired_records(
                 Ok(part) => part,
                 Err(error) => {
                     fetched.corrupt_ranges.push((first, last, error));
-                    *next = last + 1;
+                    *next_offset = last + 1;
                     continue;
                 }
             };
@@ -187,10 +191,10 @@ pub(super) fn acquired_records(
 
             let part = part.split_to(count);
             for record in part.records() {
-                if record.offset > *next {
-                    fetched.gaps.push((*next, record.offset - 1));
+                if record.offset > *next_offset {
+                    fetched.gaps.push((*next_offset, record.offset - 1));
                 }
-                *next = record.offset + 1;
+                *next_offset = record.offset + 1;
             }
 
             let decompressed_bytes = part.decompressed_bytes();
@@ -204,9 +208,9 @@ pub(super) fn acquired_records(
         }
     }
 
-    for (range, next) in acquired.iter().zip(next) {
-        if next <= range.last_offset {
-            fetched.gaps.push((next, range.last_offset));
+    for (range, next_offset) in acquired.iter().zip(next_offsets) {
+        if next_offset <= range.last_offset {
+            fetched.gaps.push((next_offset, range.last_offset));
         }
     }
     fetched

@@ -79,31 +79,32 @@ pub(super) struct PrefetchedShareRecords {
 }
 
 impl ShareConsumerState {
-    fn limit(&self) -> i16 {
+    fn effective_delivery_limit(&self) -> i16 {
         if self.delivery_limit > 0 { self.delivery_limit } else { DEFAULT_LIMIT }
     }
 
     /// Returns the delivery count at which the caller dead-letters a job, or 0 if it has no dead-letter topic.
     pub(super) fn dead_letter_delivery(&self) -> i16 {
-        if self.has_dead_letters { self.limit() } else { 0 }
+        if self.has_dead_letters { self.effective_delivery_limit() } else { 0 }
     }
 
     fn is_suspect(&self, deliveries: i16) -> bool {
-        deliveries >= ((self.limit() + 1) / 2).max(2)
+        deliveries >= ((self.effective_delivery_limit() + 1) / 2).max(2)
     }
 
     /// Returns whether the next record is a suspect.
-    pub(super) fn is_isolating(&self) -> bool {
+    pub(super) fn is_suspect_next(&self) -> bool {
         self.prefetched.front().is_some_and(|next| self.is_suspect(next.delivery_count))
     }
 
     /// Returns whether the brokers have responded to all acknowledgements, or the queue is shutting down.
-    pub(super) fn is_confirmed(&self) -> bool {
-        self.is_over() || (self.acknowledging_brokers.is_empty() && !self.locks.has_unsent_acknowledgements())
+    pub(super) fn are_acknowledgements_confirmed(&self) -> bool {
+        self.is_closing_or_failed()
+            || (self.acknowledging_brokers.is_empty() && !self.locks.has_unsent_acknowledgements())
     }
 
     /// Returns whether the queue is closing or has failed.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_closing_or_failed(&self) -> bool {
         self.is_closing || self.fatal_error.is_some()
     }
 
@@ -126,15 +127,15 @@ impl ShareConsumerState {
         }
 
         // Hand other records back while a suspect is processed, so that a crash does not cost them a delivery attempt.
-        let limit = self.limit();
-        if self.is_over() {
+        let limit = self.effective_delivery_limit();
+        if self.is_closing_or_failed() {
             self.hand_back(|_| true);
-        } else if self.is_isolating()
+        } else if self.is_suspect_next()
             && let Some(suspect) = self.split_first()
         {
             self.hand_back(|ready| ready.delivery_count < limit);
             self.prefetched.push_front(suspect);
-        } else if !self.suspects.is_empty() && !self.demand.is_urgent() {
+        } else if !self.suspects.is_empty() && !self.demand.has_waiting_callers() {
             self.hand_back(|_| true);
         }
     }
@@ -148,7 +149,7 @@ impl ShareConsumerState {
         now: Duration,
     ) -> Option<ShareFetchRequestLimits> {
         // A suspect (a record that may crash its worker) is processed in isolation, so fetch nothing while one is next.
-        if self.is_stopped || self.is_isolating() {
+        if self.is_stopped || self.is_suspect_next() {
             return None;
         }
         let prefetched_bytes: usize = self.prefetched.iter().map(|ready| ready.records.record_bytes()).sum();
@@ -157,8 +158,8 @@ impl ShareConsumerState {
         }
 
         // Suspects tend to be adjacent, so fetch only for waiting callers after seeing one.
-        let is_careful = self.was_last_suspect || !self.suspects.is_empty();
-        let max_records = if is_careful { max_records.min(self.demand.waiting_callers()) } else { max_records };
+        let has_recent_suspect = self.was_last_suspect || !self.suspects.is_empty();
+        let max_records = if has_recent_suspect { max_records.min(self.demand.waiting_callers()) } else { max_records };
         let ready = self.prefetched.iter().map(|ready| ready.records.len()).sum();
         self.demand.next_fetch_limits(node, ready, max_records, now)
     }
@@ -167,7 +168,7 @@ impl ShareConsumerState {
     pub(super) fn has_job(&self, now: Duration) -> bool {
         self.prefetched.front().is_some_and(|next| {
             !self.is_suspect(next.delivery_count)
-                || (self.fetching_brokers.is_empty() && self.is_confirmed())
+                || (self.fetching_brokers.is_empty() && self.are_acknowledgements_confirmed())
                 || now >= next.acquired_at + ISOLATION_TIMEOUT
         })
     }
@@ -186,7 +187,7 @@ impl ShareConsumerState {
 
     /// Returns the next job if it is on its last delivery.
     pub(super) fn take_last(&mut self) -> Option<ShareConsumerRecord> {
-        while self.prefetched.front()?.delivery_count >= self.limit() {
+        while self.prefetched.front()?.delivery_count >= self.effective_delivery_limit() {
             if let Some(job) = self.pop() {
                 return Some(job);
             }
@@ -229,7 +230,7 @@ impl ShareConsumerState {
             record,
             delivery_count,
             is_suspect,
-            is_last_delivery: delivery_count >= self.limit(),
+            is_last_delivery: delivery_count >= self.effective_delivery_limit(),
             id,
         })
     }

@@ -24,7 +24,7 @@ const COMMIT_BY_NAME: i16 = 9;
 /// The last version of OffsetCommit in which the client can choose the retention time.
 const COMMIT_WITH_RETENTION: i16 = 4;
 /// The first version of OffsetFetch that can wait for open transactions.
-const STABLE: i16 = 7;
+const REQUIRE_STABLE_MIN_VERSION: i16 = 7;
 
 /// A committed offset of a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,7 +143,7 @@ pub fn committed_request(
         OffsetFetchRequest {
             group_id: group.into(),
             topics,
-            require_stable: stable && version >= STABLE,
+            require_stable: stable && version >= REQUIRE_STABLE_MIN_VERSION,
             ..Default::default()
         }
     }
@@ -298,6 +298,7 @@ pub fn commit_request(
         group_id: committer.group.as_str().into(),
         generation_id_or_member_epoch: committer.generation,
         member_id: committer.member_id.as_str().into(),
+        // Version 7 added static membership (KIP-345).
         group_instance_id: if version >= 7 { committer.instance_id.as_deref().map(Str::from) } else { None },
         topics: topics.collect(),
         ..Default::default()

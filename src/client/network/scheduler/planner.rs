@@ -267,24 +267,26 @@ impl FetchPlanner {
         window_end: usize,
         leader_of: LeaderLookup<'_>,
     ) {
-        let beyond = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
+        let beyond_window = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
         let budget = bytes_beyond_window(self.delivered_bytes);
-        let held_beyond: usize = self.ranges[beyond.clone()].iter().map(RangeState::held_bytes).sum();
+        let held_beyond: usize = self.ranges[beyond_window.clone()].iter().map(RangeState::held_bytes).sum();
         let mut bytes_left = budget.saturating_sub(held_beyond);
         if bytes_left == 0 {
             return;
         }
 
         let in_window = &self.ranges[self.first_undelivered..window_end];
-        let busy: HashSet<NodeId> = in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
+        let leaders_in_window: HashSet<NodeId> =
+            in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
         let mut unreserved = budget;
         let mut leader_budgets: HashMap<NodeId, usize> = HashMap::new();
-        for index in beyond {
+        for index in beyond_window {
             if unreserved == 0 {
                 break;
             }
             let state = &self.ranges[index];
-            let Some(leader) = leader_of(&state.range.partition).filter(|leader| !busy.contains(leader)) else {
+            let Some(leader) = leader_of(&state.range.partition).filter(|leader| !leaders_in_window.contains(leader))
+            else {
                 continue;
             };
 
@@ -310,6 +312,7 @@ impl FetchPlanner {
     fn fetch_size(&self, state: &RangeState, offsets: u64) -> FetchSize {
         let estimates = &self.options.estimates;
         let sizes = if state.sizes.is_empty() { estimates.sizes } else { state.sizes };
+        // In a compacted topic, offsets say little about bytes, so estimate from the ranges that are complete.
         let estimate = if self.completed.is_compacted() {
             let all_offsets = state.range.end.abs_diff(state.range.start);
             self.completed
@@ -396,8 +399,9 @@ impl FetchPlanner {
         for (position, result) in results.into_iter().enumerate() {
             let index = request.range_indexes[position];
             self.ranges[index].requested_bytes = None;
+            let is_first = position == 0;
             let accepted =
-                result.and_then(|fetched| self.accept(index, &request.partitions[position], &fetched, position == 0));
+                result.and_then(|fetched| self.accept(index, &request.partitions[position], &fetched, is_first));
             if let Err(error) = accepted {
                 self.fail(index, error, lost_time);
             }
@@ -419,11 +423,11 @@ impl FetchPlanner {
         }
 
         // The following ranges of the partition may start within these batches too.
-        let requested = index;
-        for index in requested..self.ranges.len() {
+        let requested_index = index;
+        for index in requested_index..self.ranges.len() {
             let state = &mut self.ranges[index];
             // An overlapping range that has advanced would receive its earlier batches twice.
-            let has_advanced = index != requested && state.fetch_offset > state.range.start;
+            let has_advanced = index != requested_index && state.fetch_offset > state.range.start;
             let is_covered = state.range.partition == fetch.partition && covered.contains(&state.fetch_offset);
             if !is_covered || has_advanced || state.is_in_flight() || !state.needs_fetch() {
                 break;
@@ -436,7 +440,7 @@ impl FetchPlanner {
     }
 
     /// Handles a fetch that returned no batches. `is_first` marks the first partition of its request, which is the only
-    /// one that receives a batch larger than its limit.
+    /// one that is guaranteed a batch even if that batch exceeds its limit.
     fn accept_empty(&mut self, index: usize, fetch: &PartitionFetch, log_end: Offset, is_first: bool) -> Result<()> {
         let state = &mut self.ranges[index];
         if !is_first && fetch.offset < log_end {

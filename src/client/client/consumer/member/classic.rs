@@ -53,7 +53,7 @@ enum RebalanceProgress {
     /// A request is awaiting its response.
     Requested { stage: RebalanceStage, ticket: u64, is_sent: bool },
     /// JoinGroup is retried at this time.
-    Again(Duration),
+    RetryJoinAt(Duration),
     /// The next poll returns this assignment.
     Assigned(Vec<TopicPartition>),
 }
@@ -158,7 +158,7 @@ impl ClassicMember {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
             self.end_membership(MemberRemovalReason::NotPolled);
         }
-        if matches!(self.rebalance, RebalanceProgress::Again(at) if at <= now) {
+        if matches!(self.rebalance, RebalanceProgress::RetryJoinAt(at) if at <= now) {
             self.join();
         }
         // Heartbeats need a generation, and only one may be in flight.
@@ -168,7 +168,7 @@ impl ClassicMember {
         self.send_pending_leaves(now);
 
         let heartbeat_at = (self.generation >= 0 && self.heartbeat_ticket.is_none()).then_some(self.next_heartbeat_at);
-        let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
+        let join_at = if let RebalanceProgress::RetryJoinAt(at) = self.rebalance { Some(at) } else { None };
         let poll_deadline = if self.is_active() { self.common.poll_deadline(now) } else { None };
         let waiting = self.pending_leaves.iter().filter(|leave| leave.ticket.is_none() && leave.member_id.is_ok());
         let leave_at = waiting.map(|leave| leave.next_attempt_at).min();
@@ -330,12 +330,12 @@ impl ClassicMember {
     /// Schedules another JoinGroup: immediately after the first failure, and with backoff after that.
     fn join_again(&mut self, now: Duration) {
         self.join_failures += 1;
-        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.join_failures - 1));
+        self.rebalance = RebalanceProgress::RetryJoinAt(now + self.common.settings.backoff(self.join_failures - 1));
     }
 
     fn join_later(&mut self, now: Duration) {
         self.join_failures += 1;
-        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.join_failures));
+        self.rebalance = RebalanceProgress::RetryJoinAt(now + self.common.settings.backoff(self.join_failures));
     }
 
     /// Stores an error for the next poll to return. The poll after that rejoins the group.
@@ -443,7 +443,7 @@ impl ClassicMember {
     }
 
     /// Returns whether the leader's assignment is outdated because a topic's partition count has changed.
-    fn is_outdated(&self, view: &MetadataSnapshot) -> bool {
+    fn has_partition_count_changed(&self, view: &MetadataSnapshot) -> bool {
         let Some(counts) = &self.partition_counts else { return false };
         let count = |topic: &String| view.topics.get(topic.as_str()).map(|topic| topic.partitions.len());
         counts.keys().chain(&self.topics).any(|topic| {
@@ -539,7 +539,9 @@ impl GroupMembership for ClassicMember {
         }
 
         let Some(topics) = topics else { return self.run_timers(now) };
-        if matches!(self.rebalance, RebalanceProgress::Settled) && (*topics != self.topics || self.is_outdated(view)) {
+        if matches!(self.rebalance, RebalanceProgress::Settled)
+            && (*topics != self.topics || self.has_partition_count_changed(view))
+        {
             self.rebalance = RebalanceProgress::Due;
         }
 
@@ -638,8 +640,9 @@ impl GroupMembership for ClassicMember {
     ) -> (CommitErrorAction, GroupMemberEffects) {
         // A commit may be repeated only if the member has owned all of its partitions since the commit's generation.
         // Otherwise it could overwrite another member's progress.
-        let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
-        let keeps_all = !self.is_assignment_lost && partitions.iter().all(is_kept);
+        let is_still_owned =
+            |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
+        let still_owns_all = !self.is_assignment_lost && partitions.iter().all(is_still_owned);
         let is_current = committer.member_id == self.commit_member_id && committer.generation == self.commit_generation;
         let stage = if let RebalanceProgress::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
 
@@ -650,10 +653,13 @@ impl GroupMembership for ClassicMember {
                 Some(error) => CommitErrorAction::Refused(error),
                 // The member has yet to join.
                 None if committer.generation < 0 => CommitErrorAction::Refused(error),
-                None if !is_current && keeps_all => CommitErrorAction::Repeat(self.committer()),
+                None if !is_current && still_owns_all => CommitErrorAction::Repeat(self.committer()),
                 None if !is_current => CommitErrorAction::Refused(offsets::with_commit_advice(error)),
                 // The JoinGroup response that carries the new generation is still in flight.
-                None if keeps_all && stage == Some(RebalanceStage::Join) && code == ErrorCode::ILLEGAL_GENERATION => {
+                None if still_owns_all
+                    && stage == Some(RebalanceStage::Join)
+                    && code == ErrorCode::ILLEGAL_GENERATION =>
+                {
                     CommitErrorAction::RepeatLater
                 }
                 None => {
@@ -661,7 +667,9 @@ impl GroupMembership for ClassicMember {
                     CommitErrorAction::Refused(offsets::with_commit_advice(error))
                 }
             },
-            Some(ErrorCode::REBALANCE_IN_PROGRESS) if keeps_all && stage.is_some() => CommitErrorAction::RepeatLater,
+            Some(ErrorCode::REBALANCE_IN_PROGRESS) if still_owns_all && stage.is_some() => {
+                CommitErrorAction::RepeatLater
+            }
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
                 if matches!(self.rebalance, RebalanceProgress::Settled) {
                     self.rebalance = RebalanceProgress::Due;

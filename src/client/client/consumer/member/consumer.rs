@@ -51,7 +51,7 @@ type TopicIdPartition = (Uuid, i32);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum GroupMemberPhase {
     /// Outside the group.
-    Out,
+    NotMember,
     /// Joining the group: heartbeats carry epoch 0.
     Joining,
     /// In the group.
@@ -67,7 +67,7 @@ struct InFlightHeartbeat {
     is_join: bool,
     is_sent: bool,
     /// Whether the coordinator may already have listed the member before this heartbeat.
-    was_listed: bool,
+    may_have_been_in_group: bool,
 }
 
 /// A partition that the caller reads.
@@ -97,7 +97,7 @@ pub struct ConsumerMember {
     /// Whether the member should be in the group, and so joins if it is outside.
     should_join: bool,
     /// Whether the coordinator may list this member in the group.
-    may_be_listed: bool,
+    may_be_in_group: bool,
     topics: BTreeSet<String>,
     /// The fields last sent; `None` if the next heartbeat must send all fields.
     last_sent_fields: Option<SentHeartbeatFields>,
@@ -121,10 +121,10 @@ impl ConsumerMember {
         ConsumerMember {
             common: CommonGroupMemberState::new(settings),
             member_id,
-            phase: GroupMemberPhase::Out,
+            phase: GroupMemberPhase::NotMember,
             epoch: -1,
             should_join: false,
-            may_be_listed: false,
+            may_be_in_group: false,
             topics: BTreeSet::new(),
             last_sent_fields: None,
             assigned: BTreeSet::new(),
@@ -154,7 +154,7 @@ impl ConsumerMember {
     /// Runs any timers that are due and returns the accumulated effects.
     fn run_timers(&mut self, now: Duration) -> GroupMemberEffects {
         // Lost partitions must be reported by a poll before the member rejoins.
-        if self.phase == GroupMemberPhase::Out && self.should_join && !self.is_assignment_lost {
+        if self.phase == GroupMemberPhase::NotMember && self.should_join && !self.is_assignment_lost {
             self.phase = GroupMemberPhase::Joining;
             self.last_sent_fields = None;
         }
@@ -188,32 +188,33 @@ impl ConsumerMember {
     fn send_heartbeat(&mut self) {
         let is_join = self.phase == GroupMemberPhase::Joining;
         let settings = &self.common.settings;
-        let report = self.heartbeat_fields();
-        let is_complete = self.last_sent_fields.is_none();
-        let last_report = self.last_sent_fields.as_ref();
+        let fields = self.heartbeat_fields();
+        let sends_all_fields = self.last_sent_fields.is_none();
+        let last_fields = self.last_sent_fields.as_ref();
         let topics =
-            last_report.is_none_or(|last_report| last_report.topics != report.topics).then_some(&report.topics);
+            last_fields.is_none_or(|last_fields| last_fields.topics != fields.topics).then_some(&fields.topics);
         let must_acknowledge = self.must_acknowledge_assignment();
-        let owned = last_report
-            .is_none_or(|last_report| must_acknowledge || last_report.owned != report.owned)
-            .then_some(&report.owned);
+        let owned = last_fields
+            .is_none_or(|last_fields| must_acknowledge || last_fields.owned != fields.owned)
+            .then_some(&fields.owned);
 
         let request = ConsumerGroupHeartbeatRequest {
             group_id: settings.group.as_str().into(),
             member_id: self.member_id.as_str().into(),
             member_epoch: if is_join { JOIN_EPOCH } else { self.epoch },
             instance_id: settings.instance_id.as_deref().map(Str::from),
-            rack_id: Some(settings.rack.as_str()).filter(|rack| is_complete && !rack.is_empty()).map(Str::from),
-            rebalance_timeout_ms: if is_complete { settings.max_poll_interval_ms() } else { -1 },
+            rack_id: Some(settings.rack.as_str()).filter(|rack| sends_all_fields && !rack.is_empty()).map(Str::from),
+            rebalance_timeout_ms: if sends_all_fields { settings.max_poll_interval_ms() } else { -1 },
             subscribed_topic_names: topics.map(|topics| topics.iter().map(|name| name.as_str().into()).collect()),
             subscribed_topic_regex: None,
-            server_assignor: if is_complete { settings.remote_assignor.as_deref().map(Str::from) } else { None },
+            server_assignor: if sends_all_fields { settings.remote_assignor.as_deref().map(Str::from) } else { None },
             topic_partitions: owned.map(by_topic),
         };
 
         let ticket = self.common.enqueue_request(GroupMemberRequest::ConsumerHeartbeat(request));
-        self.heartbeat = Some(InFlightHeartbeat { ticket, is_join, is_sent: false, was_listed: self.may_be_listed });
-        self.last_sent_fields = Some(report);
+        self.heartbeat =
+            Some(InFlightHeartbeat { ticket, is_join, is_sent: false, may_have_been_in_group: self.may_be_in_group });
+        self.last_sent_fields = Some(fields);
         self.is_assignment_unacknowledged &= !must_acknowledge;
     }
 
@@ -251,11 +252,11 @@ impl ConsumerMember {
 
         self.postpone_heartbeat(now);
         // A rejected heartbeat did not add the member, so restore the state from before it was sent.
-        self.may_be_listed = heartbeat.was_listed;
+        self.may_be_in_group = heartbeat.may_have_been_in_group;
         match code {
             ErrorCode::FENCED_MEMBER_EPOCH | ErrorCode::UNKNOWN_MEMBER_ID => {
                 tracing::info!(group = self.common.settings.group, %code, "the group has removed this member");
-                self.may_be_listed &= code == ErrorCode::FENCED_MEMBER_EPOCH;
+                self.may_be_in_group &= code == ErrorCode::FENCED_MEMBER_EPOCH;
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 // The first attempt to rejoin needs no backoff.
                 if self.heartbeat_failures == 1 {
@@ -263,7 +264,7 @@ impl ConsumerMember {
                 }
             }
             // This member's own earlier join may hold the instance id, so leave to release it, and join again.
-            ErrorCode::UNRELEASED_INSTANCE_ID if heartbeat.was_listed => {
+            ErrorCode::UNRELEASED_INSTANCE_ID if heartbeat.may_have_been_in_group => {
                 self.begin_leaving(now);
                 self.should_join = true;
             }
@@ -274,10 +275,10 @@ impl ConsumerMember {
                 }
             }
             // The heartbeat may have taken effect despite the error.
-            _ if error.retriable() => self.may_be_listed = true,
+            _ if error.retriable() => self.may_be_in_group = true,
             _ => {
                 self.common.error = Some(error);
-                self.may_be_listed &= code != ErrorCode::FENCED_INSTANCE_ID;
+                self.may_be_in_group &= code != ErrorCode::FENCED_INSTANCE_ID;
                 self.fail_membership(code, now);
             }
         }
@@ -297,7 +298,7 @@ impl ConsumerMember {
             self.begin_leaving(now);
         }
         if self.phase == GroupMemberPhase::Joining {
-            self.phase = GroupMemberPhase::Out;
+            self.phase = GroupMemberPhase::NotMember;
         }
         self.should_join = false;
     }
@@ -309,7 +310,7 @@ impl ConsumerMember {
         self.assigned.clear();
 
         if removal != MemberRemovalReason::NotPolled {
-            self.phase = GroupMemberPhase::Out;
+            self.phase = GroupMemberPhase::NotMember;
             self.heartbeat = None;
         }
         self.should_join = removal != MemberRemovalReason::NotPolled;
@@ -319,16 +320,16 @@ impl ConsumerMember {
     fn begin_leaving(&mut self, now: Duration) {
         // An in-flight regular heartbeat can be abandoned, but a join heartbeat could take effect after the leave
         // request.
-        let joins = self.heartbeat.is_some_and(|heartbeat| heartbeat.is_join && heartbeat.is_sent);
-        if !joins {
+        let has_join_in_flight = self.heartbeat.is_some_and(|heartbeat| heartbeat.is_join && heartbeat.is_sent);
+        if !has_join_in_flight {
             self.heartbeat = None;
         }
 
         self.should_join = false;
-        self.phase = if joins || self.may_be_listed {
+        self.phase = if has_join_in_flight || self.may_be_in_group {
             GroupMemberPhase::Leaving { ticket: None, attempts: 0, at: now }
         } else {
-            GroupMemberPhase::Out
+            GroupMemberPhase::NotMember
         };
     }
 
@@ -362,8 +363,8 @@ impl ConsumerMember {
             self.phase = GroupMemberPhase::Leaving { ticket: None, attempts, at };
         } else {
             // If the request did not get through, the coordinator removes the member after its session timeout.
-            self.phase = GroupMemberPhase::Out;
-            self.may_be_listed = false;
+            self.phase = GroupMemberPhase::NotMember;
+            self.may_be_in_group = false;
         }
     }
 
@@ -443,7 +444,7 @@ impl GroupMembership for ConsumerMember {
     fn send(&mut self, ticket: u64) -> bool {
         if let Some(heartbeat) = self.heartbeat.as_mut().filter(|heartbeat| heartbeat.ticket == ticket) {
             heartbeat.is_sent = true;
-            self.may_be_listed = true;
+            self.may_be_in_group = true;
             return true;
         }
         matches!(self.phase, GroupMemberPhase::Leaving { ticket: Some(current), .. } if current == ticket)
@@ -496,7 +497,7 @@ impl GroupMembership for ConsumerMember {
     }
 
     fn has_left(&self) -> bool {
-        self.phase == GroupMemberPhase::Out
+        self.phase == GroupMemberPhase::NotMember
     }
 
     fn committer(&self) -> ConsumerGroupMetadata {
@@ -523,12 +524,12 @@ impl GroupMembership for ConsumerMember {
     ) -> (CommitErrorAction, GroupMemberEffects) {
         // A commit may be repeated only if the member has owned all of its partitions since the commit's epoch.
         // Otherwise it could overwrite another member's progress.
-        let kept = self.owned.values().filter(|owned| owned.assigned_epoch <= committer.generation);
-        let kept: BTreeSet<&TopicPartition> = kept.map(|owned| &owned.name).collect();
-        let keeps_all = !self.is_assignment_lost && partitions.iter().all(|name| kept.contains(name));
+        let still_owned = self.owned.values().filter(|owned| owned.assigned_epoch <= committer.generation);
+        let still_owned: BTreeSet<&TopicPartition> = still_owned.map(|owned| &owned.name).collect();
+        let still_owns_all = !self.is_assignment_lost && partitions.iter().all(|name| still_owned.contains(name));
 
         let action = match error.code() {
-            Some(ErrorCode::STALE_MEMBER_EPOCH | ErrorCode::ILLEGAL_GENERATION) if keeps_all => {
+            Some(ErrorCode::STALE_MEMBER_EPOCH | ErrorCode::ILLEGAL_GENERATION) if still_owns_all => {
                 if committer.generation < self.epoch {
                     CommitErrorAction::Repeat(self.committer())
                 } else {
@@ -540,7 +541,7 @@ impl GroupMembership for ConsumerMember {
             Some(code @ (ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::GROUP_ID_NOT_FOUND))
                 if self.phase == GroupMemberPhase::Member && committer.generation == self.epoch =>
             {
-                self.may_be_listed = false;
+                self.may_be_in_group = false;
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
                 CommitErrorAction::Refused(offsets::with_commit_advice(error))
             }

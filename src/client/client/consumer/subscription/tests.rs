@@ -88,7 +88,7 @@ fn a_paused_partition_keeps_its_fetched_records() {
     let partition = assignment.get_mut(&name(0)).unwrap();
     partition.on_fetch_response(fetched(0, 10, 5));
     partition.is_paused = true;
-    assert!(!partition.wants_more(Duration::ZERO) && assignment.take(10, retry_at).is_empty());
+    assert!(!partition.is_ready_to_fetch(Duration::ZERO) && assignment.take(10, retry_at).is_empty());
     assignment.get_mut(&name(0)).unwrap().is_paused = false;
     assert_eq!(assignment.take(10, retry_at).len(), 1);
 }
@@ -134,11 +134,11 @@ fn buffered_records_are_returned_before_out_of_range_reset() {
     let mut assignment = positioned_assignment();
     let partition = assignment.get_mut(&name(0)).unwrap();
     partition.on_fetch_response(fetched(0, 10, 5));
-    assert!(!partition.on_offset_out_of_range() && !partition.wants_more(Duration::ZERO));
+    assert!(!partition.on_offset_out_of_range() && !partition.is_ready_to_fetch(Duration::ZERO));
     assert_eq!(assignment.take(99, retry_at).iter().map(FetchedBatch::len).sum::<usize>(), 5);
     // The offset is fetched again, because the leader may have reached it in the meantime.
     let partition = assignment.get_mut(&name(0)).unwrap();
-    assert!(partition.wants_more(Duration::ZERO) && partition.on_offset_out_of_range());
+    assert!(partition.is_ready_to_fetch(Duration::ZERO) && partition.on_offset_out_of_range());
 }
 
 #[test]

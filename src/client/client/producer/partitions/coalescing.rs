@@ -76,7 +76,7 @@ impl BatchCoalescingLimit {
     }
 
     /// Returns whether the limit must be requested. `has_backlog` returns whether full batches are waiting.
-    pub(super) fn lacks_limit(&self, has_backlog: impl FnOnce() -> bool) -> bool {
+    pub(super) fn needs_size_limit(&self, has_backlog: impl FnOnce() -> bool) -> bool {
         self.limit.is_none() && (self.is_busy() || self.target_size > 0 && has_backlog())
     }
 

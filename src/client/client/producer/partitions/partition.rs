@@ -161,7 +161,7 @@ pub(super) enum PartitionSendAction {
     /// Send this batch.
     Batch(SealedBatch),
     /// Wait, until this time if it is known.
-    Later(Option<Duration>),
+    Wait(Option<Duration>),
     /// A new batch is ready, but the producer has no id and epoch.
     NeedsIdentity,
     /// A batch could not be built.
@@ -223,18 +223,18 @@ impl PartitionProduceState {
     /// Returns the next batch to send.
     pub(super) fn next_action(&mut self, context: &BatchDrainContext) -> PartitionSendAction {
         if context.now < self.not_before {
-            return PartitionSendAction::Later(Some(self.not_before));
+            return PartitionSendAction::Wait(Some(self.not_before));
         }
         // Wait for the old leader's responses, because the new leader may be missing the in-flight batches.
         if context.idempotent && !self.in_flight.is_empty() && self.leader != context.leader {
-            return PartitionSendAction::Later(None);
+            return PartitionSendAction::Wait(None);
         }
         self.leader = context.leader;
 
         // Retries go before new batches, but only after all older batches have completed, which preserves the order.
         if let Some(first) = self.retry_queue.front() {
             if self.in_flight.first().is_some_and(|oldest| *oldest < first.order) {
-                return PartitionSendAction::Later(None);
+                return PartitionSendAction::Wait(None);
             }
             if let Some(mut sealed) = self.retry_queue.pop_front() {
                 sealed.attempts += 1;
@@ -246,20 +246,20 @@ impl PartitionProduceState {
 
         // New batches must wait for a sequence gap to be closed, and for a batch that may have to be split.
         if self.has_gap() || self.size_probe.is_some() {
-            return PartitionSendAction::Later(None);
+            return PartitionSendAction::Wait(None);
         }
         if context.idempotent {
             match context.identity {
                 None => {
                     return match self.queue.next_batch_at(context.linger, context.skips_linger) {
                         Some(due) if due <= context.now => PartitionSendAction::NeedsIdentity,
-                        due => PartitionSendAction::Later(due),
+                        due => PartitionSendAction::Wait(due),
                     };
                 }
                 // Batches sent under the previous id or epoch must complete first.
                 Some(identity) if self.identity != Some(identity) => {
                     if !self.in_flight.is_empty() {
-                        return PartitionSendAction::Later(None);
+                        return PartitionSendAction::Wait(None);
                     }
                     self.identity = Some(identity);
                     self.next_sequence = 0;
@@ -267,15 +267,15 @@ impl PartitionProduceState {
                 }
                 // A broker that does not know the producer accepts any sequence number, so send one batch at a time.
                 Some(_) if !self.is_producer_known && !self.in_flight.is_empty() => {
-                    return PartitionSendAction::Later(None);
+                    return PartitionSendAction::Wait(None);
                 }
-                Some(_) if self.is_window_full() => return PartitionSendAction::Later(None),
+                Some(_) if self.is_window_full() => return PartitionSendAction::Wait(None),
                 Some(_) => {}
             }
         }
 
         let Some(mut waiting) = self.queue.take(context.now, context.linger, context.skips_linger) else {
-            return PartitionSendAction::Later(self.queue.next_batch_at(context.linger, context.skips_linger));
+            return PartitionSendAction::Wait(self.queue.next_batch_at(context.linger, context.skips_linger));
         };
         if self.coalescing.size() > 0 {
             self.coalesced = self.queue.coalesce(&mut waiting, self.coalescing.size());
@@ -291,10 +291,10 @@ impl PartitionProduceState {
     }
 
     /// Assigns the batch its sequence numbers, encodes it, and marks it as in flight.
-    fn seal_batch(&mut self, waiting: UnsentBatch) -> PartitionSendAction {
-        let UnsentBatch { mut builder, delivery, created_at, reserved_bytes, .. } = waiting;
+    fn seal_batch(&mut self, unsent: UnsentBatch) -> PartitionSendAction {
+        let UnsentBatch { mut builder, delivery, created_at, reserved_bytes, .. } = unsent;
         let record_count = builder.record_count();
-        let uncompressed = builder.uncompressed_size();
+        let uncompressed_size = builder.uncompressed_size();
 
         let identity = self.identity;
         let base_sequence = self.next_sequence;
@@ -305,7 +305,7 @@ impl PartitionProduceState {
             Ok(bytes) => bytes,
             Err(error) => return PartitionSendAction::Failed(delivery, reserved_bytes, error),
         };
-        self.queue.record_compression_ratio(uncompressed, bytes.len());
+        self.queue.record_compression_ratio(uncompressed_size, bytes.len());
 
         // The second component orders the parts if the batch is split later.
         let order = (self.next_order, 0);
@@ -411,12 +411,13 @@ impl PartitionProduceState {
         self.sequence_gap = None;
         self.removed_records = None;
 
-        let newest = self.newest_written.map(|(order, _)| order);
-        let must_fail = |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest;
-        let (failed, absent): (Vec<_>, Vec<_>) =
+        let newest_written_order = self.newest_written.map(|(order, _)| order);
+        let must_fail =
+            |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest_written_order;
+        let (failed, unwritten): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.out_of_sequence).into_iter().partition(must_fail);
 
-        for (mut sealed, _) in absent {
+        for (mut sealed, _) in unwritten {
             // Parsing cannot fail, because this producer built the batch.
             if let Ok(batch) = Batch::parse(&sealed.bytes) {
                 sealed.bytes = batch.with_producer(identity.id, identity.epoch, self.next_sequence);
@@ -484,8 +485,12 @@ impl PartitionProduceState {
 impl SealedBatch {
     /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The
     /// second part takes over the reserved memory.
-    pub(super) fn split(&self, cut: BatchSplitPoint, options: BatchOptions) -> Result<[SealedBatch; 2], BatchError> {
-        let first_count = cut.count() as i32;
+    pub(super) fn split(
+        &self,
+        split_point: BatchSplitPoint,
+        options: BatchOptions,
+    ) -> Result<[SealedBatch; 2], BatchError> {
+        let first_count = split_point.count() as i32;
         let counts = [first_count, self.record_count - first_count];
         let sequences = [self.base_sequence, increment_sequence(self.base_sequence, first_count)];
         let mut builders = sequences.map(|base_sequence| {
@@ -501,14 +506,14 @@ impl SealedBatch {
         let body = batch.body(i32::MAX as usize)?;
         for (index, record) in (0..).zip(body.iter()) {
             let record = record?;
-            let (part, _) = cut.locate(index);
+            let (part, _) = split_point.locate(index);
             builders[part].append(record.timestamp, record.key, record.value, record.headers);
         }
 
         let [first, second] = builders;
         let bytes = [first.build()?, second.build()?];
-        let orders = [self.order, (self.order.0, self.order.1 + cut.count())];
-        let deliveries = self.delivery.split(cut);
+        let orders = [self.order, (self.order.0, self.order.1 + split_point.count())];
+        let deliveries = self.delivery.split(split_point);
         Ok([0, 1].map(|part| SealedBatch {
             delivery: deliveries[part].clone(),
             bytes: bytes[part].clone(),

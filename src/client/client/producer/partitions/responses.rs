@@ -91,8 +91,9 @@ impl ProduceBatchScheduler {
         }
 
         partition.queue.busy_batch_size.store(partition.coalescing.busy_size().min(memory_share), Ordering::Relaxed);
-        if partition.coalescing.lacks_limit(|| partition.queue.has_backlog()) {
+        if partition.coalescing.needs_size_limit(|| partition.queue.has_backlog()) {
             let topic = partition.queue.topic.clone();
+            // Coalescing stays disabled until the topic's size limit has been fetched.
             self.set_max_batch_size(&topic, 0);
             self.results.topics_needing_limits.push(topic);
         }
@@ -157,29 +158,30 @@ impl ProduceBatchScheduler {
     }
 
     /// Fails the invalid records of a batch. The others are resent if that is safe, and otherwise fail with
-    /// `collateral`.
+    /// `valid_records_error`.
     fn remove_invalid(
         &mut self,
         slot: usize,
         sealed: SealedBatch,
-        collateral: ClientError,
+        valid_records_error: ClientError,
         record_errors: BatchRecordErrors,
     ) {
         if self.config.transactional.is_none() {
-            self.partitions[slot].note_removed_records(&sealed, collateral.clone());
+            self.partitions[slot].note_removed_records(&sealed, valid_records_error.clone());
         }
 
         if self.config.transactional.is_some() || !self.partitions[slot].can_resend(&sealed) {
-            let error = if sealed.may_be_written { with_unknown_outcome(&collateral) } else { collateral };
+            let error =
+                if sealed.may_be_written { with_unknown_outcome(&valid_records_error) } else { valid_records_error };
             return self.fail_batch(slot, sealed, error, record_errors);
         }
         if record_errors.len() == sealed.record_count as usize {
-            return self.fail_batch(slot, sealed, collateral, record_errors);
+            return self.fail_batch(slot, sealed, valid_records_error, record_errors);
         }
 
         let (indexes, errors): (Vec<_>, Vec<_>) = record_errors.iter().cloned().unzip();
         if let Some([invalid, valid]) = self.split_batch(slot, sealed, BatchSplitPoint::Indexes(indexes)) {
-            self.fail_batch(slot, invalid, collateral, (0..).zip(errors).collect());
+            self.fail_batch(slot, invalid, valid_records_error, (0..).zip(errors).collect());
             self.resend(slot, valid);
         }
     }
@@ -214,14 +216,19 @@ impl ProduceBatchScheduler {
     }
 
     /// Splits a batch in two, or fails it if the parts cannot be built.
-    fn split_batch(&mut self, slot: usize, sealed: SealedBatch, cut: BatchSplitPoint) -> Option<[SealedBatch; 2]> {
+    fn split_batch(
+        &mut self,
+        slot: usize,
+        sealed: SealedBatch,
+        split_point: BatchSplitPoint,
+    ) -> Option<[SealedBatch; 2]> {
         let options = BatchOptions {
             compression: self.config.compression,
             transactional: self.config.transactional.is_some(),
             ..BatchOptions::default()
         };
 
-        match sealed.split(cut, options) {
+        match sealed.split(split_point, options) {
             Ok(parts) => {
                 let deliveries = parts.iter().map(|part| part.delivery.clone()).collect();
                 self.results.split.push((sealed.delivery, deliveries));
@@ -240,10 +247,11 @@ impl ProduceBatchScheduler {
         self.results.wants_metadata |= error.wants_metadata();
         sealed.may_be_written |= is_inconclusive(&error);
 
-        let in_time = now < self.expires_at(slot, sealed.created_at);
+        let has_time_left = now < self.expires_at(slot, sealed.created_at);
         let partition = &mut self.partitions[slot];
         let is_out_of_sequence = self.config.idempotent && is_out_of_sequence(&error);
-        // The gap was left by removing invalid records from an earlier batch, so this batch is not at fault.
+        // Removing invalid records from this batch or an earlier one left the gap, so resend the batch if it cannot be
+        // in the log already.
         if is_out_of_sequence && let Some(cause) = partition.removal_error_before(&sealed) {
             if !sealed.may_be_written {
                 return self.resend(slot, sealed);
@@ -258,8 +266,8 @@ impl ProduceBatchScheduler {
         } else {
             error.retriable()
         };
-        let has_attempts = i64::from(sealed.attempts) <= i64::from(self.config.retries);
-        if !may_retry || !in_time || !has_attempts {
+        let has_attempts_left = i64::from(sealed.attempts) <= i64::from(self.config.retries);
+        if !may_retry || !has_time_left || !has_attempts_left {
             return self.fail_batch(slot, sealed, error, Arc::new([]));
         }
 

@@ -32,11 +32,11 @@ use super::ProducerIdAndEpoch;
 /// The feature flag that selects the transaction protocol.
 const FEATURE: &str = "transaction.version";
 /// The last request versions that predate `transaction.version` 2.
-const OLD_ADD: i16 = 3;
-const OLD_END: i16 = 4;
-const OLD_COMMIT: i16 = 4;
+const LAST_TXN_V1_ADD_VERSION: i16 = 3;
+const LAST_TXN_V1_END_VERSION: i16 = 4;
+const LAST_TXN_V1_COMMIT_VERSION: i16 = 4;
 /// The last TxnOffsetCommit version that identifies topics by name instead of by id.
-const COMMIT_BY_NAME: i16 = 5;
+const LAST_COMMIT_BY_NAME_VERSION: i16 = 5;
 /// The first versions in which InitProducerId identifies the producer, and TxnOffsetCommit the group member.
 const NAMES_PRODUCER: i16 = 3;
 const NAMES_MEMBER: i16 = 3;
@@ -132,7 +132,7 @@ pub(super) struct TxnRequestFactory<'a> {
     pub(super) transactional_id: &'a Str,
     pub(super) identity: ProducerIdAndEpoch,
     /// Whether the cluster uses `transaction.version` 2.
-    pub(super) raises_epoch: bool,
+    pub(super) uses_transaction_v2: bool,
 }
 
 impl TxnRequestFactory<'_> {
@@ -174,7 +174,7 @@ impl TxnRequestFactory<'_> {
             v3_and_below_topics: topics.collect(),
             ..Default::default()
         };
-        VersionedTxnRequest { request: TxnRequest::AddPartitions(request), max_version: OLD_ADD }
+        VersionedTxnRequest { request: TxnRequest::AddPartitions(request), max_version: LAST_TXN_V1_ADD_VERSION }
     }
 
     pub(super) fn add_offsets(&self, group: &str) -> VersionedTxnRequest {
@@ -218,7 +218,8 @@ impl TxnRequestFactory<'_> {
             topics: topics.collect(),
         };
         // The newer version implies transaction version 2, so it may be used only if the cluster has that enabled.
-        let max_version = if self.raises_epoch { COMMIT_BY_NAME } else { OLD_COMMIT };
+        let max_version =
+            if self.uses_transaction_v2 { LAST_COMMIT_BY_NAME_VERSION } else { LAST_TXN_V1_COMMIT_VERSION };
         VersionedTxnRequest { request: TxnRequest::CommitOffsets(request), max_version }
     }
 
@@ -231,13 +232,13 @@ impl TxnRequestFactory<'_> {
         };
         VersionedTxnRequest {
             request: TxnRequest::End(request),
-            max_version: if self.raises_epoch { i16::MAX } else { OLD_END },
+            max_version: if self.uses_transaction_v2 { i16::MAX } else { LAST_TXN_V1_END_VERSION },
         }
     }
 }
 
 /// Returns whether the cluster uses `transaction.version` 2 or later.
-pub(super) fn raises_epoch(response: &ApiVersionsResponse) -> bool {
+pub(super) fn uses_transaction_v2(response: &ApiVersionsResponse) -> bool {
     let level = response.finalized_features.iter().find(|feature| feature.name == FEATURE);
     response.finalized_features_epoch >= 0 && level.is_some_and(|level| level.max_version_level >= 2)
 }

@@ -17,7 +17,7 @@ use strandline_network::config::Backoff;
 use strandline_network::offsets;
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::requests::raises_epoch;
+use super::requests::uses_transaction_v2;
 use super::{
     CONCURRENT_OFFSETS_BACKOFF, CONCURRENT_TXN_BACKOFF, InFlightTxnRequest, ProducerIdAndEpoch, TransactionPhase,
     TxnResponse, TxnStateMachine,
@@ -31,12 +31,13 @@ const OLD_EPOCH: [ErrorCode; 3] =
 impl TxnStateMachine {
     /// Handles the response to the request from [`TxnStateMachine::next_request`], or the request's failure.
     pub(crate) fn on_response(&mut self, now: Duration, result: Result<TxnResponse>) {
-        let Some((step, sent_at)) = self.in_flight.take() else { return };
+        let Some((txn_request, sent_at)) = self.in_flight.take() else { return };
         let has_response = result.is_ok();
         let result = result.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),
             code => {
-                let error = ClientError::kafka(code, self.describe_request(&step, code)).for_request(api_of(&step));
+                let error = ClientError::kafka(code, self.describe_request(&txn_request, code))
+                    .for_request(api_of(&txn_request));
                 Err(offsets::with_commit_advice(error))
             }
         });
@@ -44,18 +45,18 @@ impl TxnStateMachine {
         match result {
             Ok(response) => {
                 self.reset_backoff();
-                self.on_success(step, sent_at, response);
+                self.on_success(txn_request, sent_at, response);
             }
             Err(error) => {
                 if is_inconclusive(&error) {
-                    self.note_possible_late_request(&step, sent_at);
+                    self.note_possible_late_request(&txn_request, sent_at);
                 }
                 if error.retriable() {
-                    self.back_off(&step, now, error);
+                    self.back_off(&txn_request, now, error);
                 } else {
                     self.reset_backoff();
                     let error = self.with_timeout_hint(error, now);
-                    self.on_rejection(step, error, has_response);
+                    self.on_rejection(txn_request, error, has_response);
                 }
             }
         }
@@ -64,8 +65,8 @@ impl TxnStateMachine {
     }
 
     /// Describes the request for an error message, including its topics or group after an authorization failure.
-    fn describe_request(&self, step: &InFlightTxnRequest, code: ErrorCode) -> String {
-        let resource = match (code, step, self.current.offsets.front()) {
+    fn describe_request(&self, txn_request: &InFlightTxnRequest, code: ErrorCode) -> String {
+        let resource = match (code, txn_request, self.current.offsets.front()) {
             (ErrorCode::TOPIC_AUTHORIZATION_FAILED, InFlightTxnRequest::AddPartitions(partitions), _) => {
                 format!(" for topic {}", topic_names(partitions.iter()))
             }
@@ -77,7 +78,7 @@ impl TxnStateMachine {
             }
             _ => String::new(),
         };
-        format!("{} of transactional.id {}{resource}", api_of(step), self.id)
+        format!("{} of transactional.id {}{resource}", api_of(txn_request), self.id)
     }
 
     fn reset_backoff(&mut self) {
@@ -86,8 +87,8 @@ impl TxnStateMachine {
         self.not_before = Duration::ZERO;
     }
 
-    fn back_off(&mut self, step: &InFlightTxnRequest, now: Duration, error: ClientError) {
-        let initial = match (error.code(), step) {
+    fn back_off(&mut self, txn_request: &InFlightTxnRequest, now: Duration, error: ClientError) {
+        let initial = match (error.code(), txn_request) {
             (Some(ErrorCode::CONCURRENT_TRANSACTIONS), InFlightTxnRequest::CommitOffsets) => {
                 CONCURRENT_OFFSETS_BACKOFF.min(self.retry.initial)
             }
@@ -100,8 +101,8 @@ impl TxnStateMachine {
     }
 
     /// Records that the coordinator may still process a request that appeared to fail.
-    fn note_possible_late_request(&mut self, step: &InFlightTxnRequest, sent_at: Duration) {
-        match step {
+    fn note_possible_late_request(&mut self, txn_request: &InFlightTxnRequest, sent_at: Duration) {
+        match txn_request {
             InFlightTxnRequest::Features | InFlightTxnRequest::Init => return,
             InFlightTxnRequest::AddPartitions(_)
             | InFlightTxnRequest::AddOffsets
@@ -113,18 +114,18 @@ impl TxnStateMachine {
         self.current.may_have_late_requests = true;
     }
 
-    /// Applies the successful response to `step`. `sent_at` is when that request was sent.
-    fn on_success(&mut self, step: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
-        match (step, response) {
+    /// Applies the successful response to `txn_request`. `sent_at` is when that request was sent.
+    fn on_success(&mut self, txn_request: InFlightTxnRequest, sent_at: Duration, response: TxnResponse) {
+        match (txn_request, response) {
             (InFlightTxnRequest::Features, TxnResponse::Features(response)) => {
-                self.raises_epoch = raises_epoch(&response);
-                self.knows_protocol = true;
+                self.uses_transaction_v2 = uses_transaction_v2(&response);
+                self.has_fetched_txn_version = true;
             }
             (InFlightTxnRequest::Init, TxnResponse::Init(response)) => {
                 self.identity = Some(ProducerIdAndEpoch { id: response.producer_id, epoch: response.producer_epoch });
                 self.needs_new_epoch = false;
-                // Check `transaction.version` again for the new epoch.
-                self.knows_protocol = false;
+                // Fetch `transaction.version` again before the next InitProducerId.
+                self.has_fetched_txn_version = false;
             }
             (InFlightTxnRequest::AddPartitions(partitions), _) => {
                 self.current.started_at.get_or_insert(sent_at);
@@ -157,20 +158,20 @@ impl TxnStateMachine {
                     _ => self.on_transaction_ended(),
                 }
             }
-            (step, response) => debug_assert!(false, "{response:?} does not answer {step:?}"),
+            (txn_request, response) => debug_assert!(false, "{response:?} does not answer {txn_request:?}"),
         }
     }
 
     /// Handles a non-retriable error. `has_response` is set if the error came from a broker's response.
-    fn on_rejection(&mut self, step: InFlightTxnRequest, error: ClientError, has_response: bool) {
+    fn on_rejection(&mut self, txn_request: InFlightTxnRequest, error: ClientError, has_response: bool) {
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
-        match step {
+        match txn_request {
             // A transaction that has written nothing cannot have timed out.
             InFlightTxnRequest::CommitOffsets if is_fenced && self.current.started_at.is_none() => self.fence(),
             InFlightTxnRequest::CommitOffsets => self.fail(error),
             // With transaction version 2, a stale epoch means either a timeout or fencing. An abort tells which.
             InFlightTxnRequest::End { committed: true }
-                if self.raises_epoch
+                if self.uses_transaction_v2
                     && matches!(self.phase, TransactionPhase::Ending { .. })
                     && is_old_epoch(&error) =>
             {
@@ -179,7 +180,7 @@ impl TxnStateMachine {
             }
             _ if is_fenced => self.fence(),
             InFlightTxnRequest::AddPartitions(_) | InFlightTxnRequest::AddOffsets => {
-                self.needs_new_epoch |= is_forgotten(&error);
+                self.needs_new_epoch |= is_unknown_producer(&error);
                 self.fail(error);
             }
             InFlightTxnRequest::Features | InFlightTxnRequest::Init => self.fail_waiting_call(error),
@@ -193,19 +194,19 @@ impl TxnStateMachine {
         match self.phase {
             TransactionPhase::Ending { committed: true, .. } => {
                 // If the commit may have taken effect, fail only the call, so that the caller can repeat the commit.
-                let is_unclear = if has_response {
+                let may_have_committed = if has_response {
                     error.code() == Some(ErrorCode::UNKNOWN_SERVER_ERROR)
                 } else {
                     self.current.is_outcome_unknown
                 };
-                if is_unclear { self.fail_waiting_call(error) } else { self.on_commit_rejected(error) }
+                if may_have_committed { self.fail_waiting_call(error) } else { self.on_commit_rejected(error) }
             }
             // The coordinator has no open transaction, so there is nothing left to abort.
-            TransactionPhase::Ending { .. } | TransactionPhase::Beginning(_) if has_ended(&error) => {
+            TransactionPhase::Ending { .. } | TransactionPhase::Beginning(_) if is_no_transaction_open(&error) => {
                 self.unresolved_commit_flag = None;
-                if is_forgotten(&error) {
+                if is_unknown_producer(&error) {
                     self.needs_new_epoch = true;
-                } else if self.raises_epoch {
+                } else if self.uses_transaction_v2 {
                     // The transaction has ended, but the new epoch is unknown. If it was committed, repeating the
                     // commit returns the epoch.
                     if matches!(self.phase, TransactionPhase::Beginning(_)) && !committed {
@@ -224,7 +225,7 @@ impl TxnStateMachine {
     /// whose result distinguishes a timeout from being fenced. Returns whether EndTxn will abort for this reason.
     pub(super) fn probe_for_timeout(&mut self) -> bool {
         let is_epoch = self.current.failure.as_ref().is_some_and(is_old_epoch);
-        self.current.is_probing_timeout |= is_epoch && self.raises_epoch && self.current.started_at.is_some();
+        self.current.is_probing_timeout |= is_epoch && self.uses_transaction_v2 && self.current.started_at.is_some();
         self.current.is_probing_timeout
     }
 
@@ -234,7 +235,7 @@ impl TxnStateMachine {
         self.current.has_timed_out = true;
         self.current.is_probing_timeout = false;
         self.current.started_at = None;
-        match self.new_operation() {
+        match self.pending_operation() {
             Some(waiting) => {
                 self.phase = TransactionPhase::Open;
                 let error = self.abortable_error();
@@ -246,7 +247,7 @@ impl TxnStateMachine {
 
     /// Fails the waiting call. A transaction that was ending stays in that phase, so the call can be retried.
     fn fail_waiting_call(&mut self, error: ClientError) {
-        let Some(waiting) = self.new_operation() else { return };
+        let Some(waiting) = self.pending_operation() else { return };
         match &mut self.phase {
             TransactionPhase::Ending { waiting, .. } => *waiting = None,
             _ => self.phase = TransactionPhase::Idle,
@@ -256,7 +257,7 @@ impl TxnStateMachine {
 
     /// Handles a rejected commit, after which the transaction can only be aborted.
     fn on_commit_rejected(&mut self, error: ClientError) {
-        let Some(waiting) = self.new_operation() else { return };
+        let Some(waiting) = self.pending_operation() else { return };
         self.phase = TransactionPhase::Open;
         self.current.is_probing_timeout = false;
         self.fail(error.clone());
@@ -265,7 +266,7 @@ impl TxnStateMachine {
 
     /// Marks the producer as fenced, which is permanent.
     fn fence(&mut self) {
-        let cause = if self.current.has_timed_out && !self.raises_epoch {
+        let cause = if self.current.has_timed_out && !self.uses_transaction_v2 {
             self.timeout_message()
         } else {
             "another producer or an administrator has taken over its transactional.id".to_owned()
@@ -275,7 +276,7 @@ impl TxnStateMachine {
         let error = ClientError::with_message(ErrorCode::PRODUCER_FENCED, context, Some(&advice));
 
         self.fail(error.clone());
-        if let Some(waiting) = self.new_operation() {
+        if let Some(waiting) = self.pending_operation() {
             self.complete_operation(waiting, Err(error.clone()));
         }
         self.phase = TransactionPhase::Idle;
@@ -329,13 +330,13 @@ fn is_old_epoch(error: &ClientError) -> bool {
 }
 
 /// Returns whether the coordinator has no state for the producer.
-fn is_forgotten(error: &ClientError) -> bool {
+fn is_unknown_producer(error: &ClientError) -> bool {
     matches!(error.code(), Some(ErrorCode::INVALID_PRODUCER_ID_MAPPING | ErrorCode::UNKNOWN_PRODUCER_ID))
 }
 
 /// Returns whether an abort was rejected because no transaction is open.
-fn has_ended(error: &ClientError) -> bool {
-    error.code() == Some(ErrorCode::INVALID_TXN_STATE) || is_forgotten(error)
+fn is_no_transaction_open(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::INVALID_TXN_STATE) || is_unknown_producer(error)
 }
 
 /// Returns the error for the remaining records of a failed transaction. It is marked as collateral if a single record
@@ -354,8 +355,8 @@ pub(super) fn for_other_records(error: ClientError) -> ClientError {
     }
 }
 
-fn api_of(step: &InFlightTxnRequest) -> ApiKey {
-    match step {
+fn api_of(txn_request: &InFlightTxnRequest) -> ApiKey {
+    match txn_request {
         InFlightTxnRequest::Features => ApiKey::ApiVersions,
         InFlightTxnRequest::Init => ApiKey::InitProducerId,
         InFlightTxnRequest::AddPartitions(_) => ApiKey::AddPartitionsToTxn,

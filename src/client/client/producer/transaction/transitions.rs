@@ -17,10 +17,11 @@ impl TxnStateMachine {
             return None;
         }
 
-        let step = self.due_request()?;
+        let txn_request = self.due_request()?;
         let identity = self.identity.unwrap_or(ProducerIdAndEpoch { id: -1, epoch: -1 });
-        let factory = TxnRequestFactory { transactional_id: &self.id, identity, raises_epoch: self.raises_epoch };
-        let call = match &step {
+        let factory =
+            TxnRequestFactory { transactional_id: &self.id, identity, uses_transaction_v2: self.uses_transaction_v2 };
+        let call = match &txn_request {
             InFlightTxnRequest::Features => TxnRequestFactory::features(),
             InFlightTxnRequest::Init => TxnRequestFactory::init(&self.id, self.timeout_ms, self.identity),
             InFlightTxnRequest::AddPartitions(partitions) => factory.add_partitions(partitions),
@@ -32,7 +33,7 @@ impl TxnStateMachine {
             InFlightTxnRequest::End { committed } => factory.end(*committed),
         };
 
-        self.in_flight = Some((step, now));
+        self.in_flight = Some((txn_request, now));
         Some(call)
     }
 
@@ -40,7 +41,7 @@ impl TxnStateMachine {
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let next = (self.in_flight.is_none() && self.due_request().is_some()).then_some(self.not_before);
         let offsets = self.current.offsets.iter().map(|offsets| offsets.operation.deadline);
-        self.new_operation().map(|waiting| waiting.deadline).into_iter().chain(next).chain(offsets).min()
+        self.pending_operation().map(|waiting| waiting.deadline).into_iter().chain(next).chain(offsets).min()
     }
 
     /// Returns the next request.
@@ -55,7 +56,7 @@ impl TxnStateMachine {
             {
                 // With transaction version 2, committing offsets adds the group to the transaction implicitly.
                 let is_added =
-                    self.raises_epoch || self.current.offsets.front().is_some_and(|first| first.is_group_added);
+                    self.uses_transaction_v2 || self.current.offsets.front().is_some_and(|first| first.is_group_added);
                 Some(if is_added { InFlightTxnRequest::CommitOffsets } else { InFlightTxnRequest::AddOffsets })
             }
             TransactionPhase::Ending { committed, waiting: Some(_) } => {
@@ -71,7 +72,7 @@ impl TxnStateMachine {
         match self.unresolved_commit_flag {
             Some(committed) => Some(InFlightTxnRequest::End { committed }),
             None if self.identity.is_some() && !self.needs_new_epoch => None,
-            None if !self.knows_protocol => Some(InFlightTxnRequest::Features),
+            None if !self.has_fetched_txn_version => Some(InFlightTxnRequest::Features),
             None => Some(InFlightTxnRequest::Init),
         }
     }
@@ -109,7 +110,7 @@ impl TxnStateMachine {
         if let TransactionPhase::Ending { committed, waiting } = self.phase {
             // Without transaction version 2, the epoch stays the same, so a delayed request could join the next
             // transaction. A new epoch fences such requests.
-            if self.current.may_have_late_requests && !self.raises_epoch {
+            if self.current.may_have_late_requests && !self.uses_transaction_v2 {
                 self.unresolved_commit_flag = Some(false);
                 self.needs_new_epoch = true;
             }
@@ -132,7 +133,7 @@ impl TxnStateMachine {
             let error = self.timeout_error();
             self.fail(error);
         }
-        let Some(waiting) = self.new_operation().filter(late) else { return };
+        let Some(waiting) = self.pending_operation().filter(late) else { return };
         let error = self.timeout_error();
         match &mut self.phase {
             TransactionPhase::Ending { waiting, .. } => *waiting = None,
