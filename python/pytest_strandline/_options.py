@@ -67,7 +67,7 @@ def spec(item: pytest.Item) -> ClusterSpec:
     from strandline.testing import ClusterSpec
 
     values = requested(item)
-    marked = ClusterSpec().but(
+    marker_spec = ClusterSpec().but(
         pairs(item.config, "strandline_config") | values["config"],
         *(values[name] for name in ("clock", "tls", "users", "acls", "seed", "brokers")),
     )
@@ -76,8 +76,8 @@ def spec(item: pytest.Item) -> ClusterSpec:
     parameter = parameters.get("strandline_cluster", parameters.get("kafka_cluster"))
     # A project that overrides `kafka_cluster` may parametrize it with other types.
     if isinstance(parameter, dict):
-        return marked.but(parameter)
-    return parameter if isinstance(parameter, ClusterSpec) else marked
+        return marker_spec.but(parameter)
+    return parameter if isinstance(parameter, ClusterSpec) else marker_spec
 
 
 def topic_defaults(item: pytest.Item) -> dict[str, Any]:

@@ -202,22 +202,22 @@ class Check:
 
     def take(self, messages: Iterable[sl.Message]) -> None:
         """Compare these messages with the source."""
-        coming = self.expected_by_carrier
-        nothing: Iterator[Flight] = iter(())
+        expected_by_carrier = self.expected_by_carrier
+        no_flights: Iterator[Flight] = iter(())
         count = size = 0
         for message in messages:
             key = message.key
-            expected = next(coming.get(key, nothing), None)
+            expected = next(expected_by_carrier.get(key, no_flights), None)
             # Compare the whole flight as one tuple for speed, because there are over 300,000 flights.
             if expected == (key, message.timestamp, message.value):
                 count += 1
                 size += len(expected.value)
                 continue
 
-            wanted = (
+            problem = (
                 "all flights for this carrier were already received" if expected is None else f"expected {expected}"
             )
-            self.faults.append(f"{message}: {wanted}")
+            self.faults.append(f"{message}: {problem}")
             if len(self.faults) >= 10:
                 break
 
@@ -361,7 +361,7 @@ class Reading:
 
 def delays(cluster: sl.Cluster, step: Step, total: int) -> dict[str, Delay]:
     """Read the topic again and collect the delays by carrier."""
-    found: dict[bytes | None, Delay] = defaultdict(Delay)
+    delay_by_carrier: dict[bytes | None, Delay] = defaultdict(Delay)
     parse = json.JSONDecoder().raw_decode
     size = 0
     with cluster.consumer(TOPIC, start="earliest", stop_at_end=True) as consumer:
@@ -369,13 +369,13 @@ def delays(cluster: sl.Cluster, step: Step, total: int) -> dict[str, Delay]:
             value = message.value or b"{}"
             size += len(value)
             flight, _ = parse(value.decode())
-            delay = found[message.key]
+            delay = delay_by_carrier[message.key]
             delay.departure.append(flight["dep_delay"])
             delay.arrival.append(flight["arr_delay"])
 
-    step.records = sum(delay.flights for delay in found.values())
+    step.records = sum(delay.flights for delay in delay_by_carrier.values())
     step.size = size
-    return {(key or b"").decode(): delay for key, delay in found.items()}
+    return {(key or b"").decode(): delay for key, delay in delay_by_carrier.items()}
 
 
 def scanned(topic: sl.Topic) -> polars.DataFrame:
@@ -530,13 +530,13 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
         counts = _consume(screen, cluster, check)
 
         with screen.step("aggregate the delays") as step:
-            found = delays(cluster, step, len(sent))
+            delay_by_carrier = delays(cluster, step, len(sent))
             size = step.size
         with screen.step("scan into polars") as step:
             frame = scanned(topic)
             step.records = frame.height
             step.size = size
-        check.faults += disagreements(frame, found)
+        check.faults += disagreements(frame, delay_by_carrier)
 
         if victim.broker is not None:
             with screen.step("restart the broker") as step:
@@ -544,28 +544,28 @@ def show(screen: Screen, arguments: argparse.Namespace) -> int:
                 cluster.wait_healthy()
                 step.description = "all in sync"
 
-        check.faults += _check_view(screen, cluster, found)
+        check.faults += _check_view(screen, cluster, delay_by_carrier)
 
         screen.line()
-        for line in table(found):
+        for line in table(delay_by_carrier):
             screen.line(line)
         screen.line()
         screen.line(f"  {topic!r}")
         screen.line(f"  read by consumer 1: {counts[0]:,}, by consumer 2: {counts[1]:,}")
         screen.line(f"  polars, from the scan: {worst_hour(frame)}")
 
-        code = verdict(screen, check, found)
+        exit_code = verdict(screen, check, delay_by_carrier)
         screen.line(f"  finished in {monotonic() - began:.1f} s")
 
         if arguments.keep:
             outage.close()
             keep(screen, cluster)
-    return code
+    return exit_code
 
 
-def verdict(screen: Screen, check: Check, found: dict[str, Delay]) -> int:
+def verdict(screen: Screen, check: Check, delay_by_carrier: dict[str, Delay]) -> int:
     """Report whether every record arrived as it was sent."""
-    reread_count = sum(delay.flights for delay in found.values())
+    reread_count = sum(delay.flights for delay in delay_by_carrier.values())
     if reread_count != check.total:
         check.faults.append(f"the second pass found {reread_count:,} records")
     if check.count != check.total:

@@ -124,7 +124,7 @@ class Group:
 
     def _lag(self, *, for_display: bool) -> dict[TopicPartition, Lag]:
         """Return the lag of each partition, for a consumer group or a share group. `for_display` allows estimates."""
-        known = set(self._admin.list_topics(internal=True))
+        known_topics = set(self._admin.list_topics(internal=True))
         self._admin._preconnect_all()
         try:
             committed = self._admin.committed_offsets(self._group_id)
@@ -136,7 +136,7 @@ class Group:
             with suppress(GroupIdNotFoundError, UnsupportedVersionError):
                 return self._lag_of(self.jobs())
 
-        existing = [name for name in committed if name.topic in known]
+        existing = [name for name in committed if name.topic in known_topics]
         self._admin._preconnect(existing)
         ends = self._admin.latest_offsets(existing) if existing else {}
         ranges = {name: (committed[name].offset, ends[name]) for name in existing}

@@ -246,23 +246,23 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
     ...     stream.topic, batch["value"].to_pylist()
     ('users', [b'ada'])
     """
-    waiting = list(dict.fromkeys(streams))
-    while waiting:
+    open_streams = list(dict.fromkeys(streams))
+    while open_streams:
         try:
-            found = _next(waiting, None)
+            stream_and_batch = _next(open_streams, timeout=None)
         except ClosedError:
             # `closed[0]` means that the user closed the stream. Any other closure, such as the client's, is an error.
-            still_open = [stream for stream in waiting if not stream._native.closed[0]]
-            if still_open == waiting:
+            still_open = [stream for stream in open_streams if not stream._native.closed[0]]
+            if still_open == open_streams:
                 raise
-            waiting = still_open
+            open_streams = still_open
         else:
-            if found is None:
-                waiting = [stream for stream in waiting if not stream._native.is_at_end]
+            if stream_and_batch is None:
+                open_streams = [stream for stream in open_streams if not stream._native.is_at_end]
             else:
                 # Move this stream to the back, so that the others are read first next time.
-                waiting.append(waiting.pop(waiting.index(found[0])))
-                yield found
+                open_streams.append(open_streams.pop(open_streams.index(stream_and_batch[0])))
+                yield stream_and_batch
 
 
 def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow.RecordBatch] | None:

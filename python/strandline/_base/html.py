@@ -135,7 +135,7 @@ def _status_summary(status: TopicStatus) -> str:
 
 
 def _status_row(partition: PartitionStatus) -> tuple[object, ...]:
-    behind = (
+    lagging_followers = (
         f"{broker}: {'unknown' if lag is None else _text(lag)}"
         for broker, lag in partition.lag.items()
         if lag != 0 and broker != partition.leader
@@ -148,7 +148,7 @@ def _status_row(partition: PartitionStatus) -> tuple[object, ...]:
         ", ".join(map(str, partition.isr)),
         _or_none(partition.earliest_offset),
         _or_none(partition.latest_offset),
-        ", ".join(behind),
+        ", ".join(lagging_followers),
     )
 
 

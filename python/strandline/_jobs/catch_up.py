@@ -40,7 +40,7 @@ def await_positions(
                     position, UncheckedEnds({partition: end}), partitions=[partition], columns=["offset"]
                 )
                 if not unread.limit(1).count():
-                    # Only transaction markers or aborted records may remain, and the job need not advance past those.
+                    # No committed record remains. The job need not advance past markers or aborted records.
                     break
                 while positions().get((name, partition), 0) == position:
                     pause(POLL)

@@ -134,9 +134,9 @@ class InputCursor:
             return scan
 
         # A scan clamps its ranges to the log, so a different range means expired records or a truncated log.
-        found = scan._ranges
+        scanned_ranges = scan._ranges
         for partition, (first, end) in ranges.items():
-            if first < end and found.get(partition) != (first, end):
+            if first < end and scanned_ranges.get(partition) != (first, end):
                 log = self.log()._ranges
                 log_start, log_end = log.get(partition, (0, 0))
                 if first < log_start:

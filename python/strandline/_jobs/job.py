@@ -78,14 +78,14 @@ class BaseJob(ABC, Generic[StatusT]):
         if until not in (None, "latest", "end"):
             message = f'until is {until!r}: it must be "latest", "end" or None'
             raise ValueError(message)
-        return self._run(until, lists_failure=False)
+        return self._run(until, creates_topic_on_failure=False)
 
-    def _run(self, until: str | None, *, lists_failure: bool) -> StatusT:
+    def _run(self, until: str | None, *, creates_topic_on_failure: bool) -> StatusT:
         from strandline._jobs import upstream
 
         self._stop_earlier_run()
         runner = self._new_runner(until)
-        runner.lists_failure = lists_failure
+        runner.creates_topic_on_failure = creates_topic_on_failure
         status = runner.run()
         upstream.check_inputs(runner.client, runner.job, runner.describe().inputs, must_be_current=False)
         return status
@@ -141,10 +141,10 @@ class BaseJob(ABC, Generic[StatusT]):
         if run is not None and run._runner.final_state is None:
             raise job.error(f"cannot delete {job.title} while it is running: stop it first")
 
-        listed = registry.check_deletion(self._client, self.name, outputs=outputs)
-        if listed is not None and listed["kind"] != self._kind:
-            other = JobId(listed["kind"], self.name)
+        listed_job = registry.check_deletion(self._client, self.name, outputs=outputs)
+        if listed_job is not None and listed_job["kind"] != self._kind:
+            other = JobId(listed_job["kind"], self.name)
             raise job.error(f"cannot delete {job.title}: the name belongs to {other.title}")
 
-        self._delete_from_database(listed)
+        self._delete_from_database(listed_job)
         registry.delete(self._client, self.name, outputs=outputs)

@@ -382,21 +382,21 @@ class StateLog(Generic[StateT]):
 
         The output must reflect every input record before `offsets`. Lag and `catch_up` are measured from these offsets.
         """
-        saved: State = state
-        positions = saved.get("positions", {}) if offsets is None else by_topic(offsets)
-        common = State(
+        base_state: State = state
+        positions = base_state.get("positions", {}) if offsets is None else by_topic(offsets)
+        common_fields = State(
             positions=positions,
             started_empty=self._started_empty,
             output_ids=self._output_ids,
             format=self._format.written,
         )
-        text = json.dumps({**state, **common}, separators=(",", ":"))
+        text = json.dumps({**state, **common_fields}, separators=(",", ":"))
 
-        commits = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
+        group_offsets = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)
         transaction = self._begin_transaction()
-        if commits:
-            self._group_offsets = commits
+        if group_offsets:
+            self._group_offsets = group_offsets
             transaction.send_offsets(self._group_consumer, self._group_offsets)
 
         # Exiting the transaction's context without an exception commits it.

@@ -29,7 +29,7 @@ _PROGRESS = [
 
 
 def _state(run: Run[Any]) -> str:
-    return "lost" if run.running and run._runner.publisher.is_cut_off else run._runner.state
+    return "lost" if run.running and run._runner.publisher.is_cluster_unreachable else run._runner.state
 
 
 def _progress(runs: Mapping[str, Run[Any]]) -> dict[str, dict[str, int]]:

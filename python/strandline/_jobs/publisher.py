@@ -101,7 +101,7 @@ class Publisher:
         return self.latest is not None and self.latest.outcome == "superseded"
 
     @property
-    def is_cut_off(self) -> bool:
+    def is_cluster_unreachable(self) -> bool:
         """Whether the cluster has been unreachable for so long that it lists the job as lost."""
         return self._is_started and monotonic() - self._last_contact_at > 3 * HEARTBEAT
 
@@ -121,7 +121,7 @@ class Publisher:
         except errors.KafkaError as error:
             if error.retriable:
                 # Warn only if the cluster has been unreachable for a while.
-                if self.is_cut_off:
+                if self.is_cluster_unreachable:
                     self._warn(error)
                 self.note_change()
                 return
@@ -169,8 +169,8 @@ class Publisher:
             if not exists:
                 if not may_create:
                     return False
-                factor = self._replication_factor(inputs)
-                create_topic(self._client, topic, 1, factor, STATE_CONFIGS)
+                replication_factor = self._replication_factor(inputs)
+                create_topic(self._client, topic, partitions=1, replicas=replication_factor, configs=STATE_CONFIGS)
                 topics.once_known(lambda: self._client.topic(topic).partitions, time.sleep)
         self._has_checked_topic = True
         return True

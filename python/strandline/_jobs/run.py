@@ -42,20 +42,20 @@ def running_here(client: Connected, job: JobId) -> Run[Any] | None:
 
 def halt(runs: Iterable[Run[Any]], timeout: float = math.inf) -> None:
     """Stop these runs concurrently, and wait for them to end for up to `timeout` seconds in total."""
-    stopped = list(runs)
-    for run in stopped:
+    remaining_runs = list(runs)
+    for run in remaining_runs:
         run._runner.stopping.set()
 
     deadline = monotonic() + timeout
     while True:
         interrupt_at = min(monotonic() + INTERRUPT_DELAY, deadline)
-        for run in stopped:
+        for run in remaining_runs:
             run._ended.wait(interrupt_at - monotonic())
-        stopped = [run for run in stopped if run.running]
-        if not stopped or monotonic() >= deadline:
+        remaining_runs = [run for run in remaining_runs if run.running]
+        if not remaining_runs or monotonic() >= deadline:
             return
 
-        for run in stopped:
+        for run in remaining_runs:
             # This run has not noticed the stop request yet, so interrupt whatever it is executing.
             run._runner.interrupt()
 

@@ -123,10 +123,10 @@ class BaseRunner(ABC, Generic[StatusT]):
         is_adopted = isinstance(start, Committed) and start.group_id == name
         self.group = JobGroup(client, self.job, partial(self.log_once, "group"), is_adopted=is_adopted)
 
-        self.quiet_wait = QUIET_WAIT
+        self.wait_warning_delay = QUIET_WAIT
         # Whether to create the state topic just to publish a failure. A one-off run that is rejected leaves nothing
         # behind.
-        self.lists_failure = False
+        self.creates_topic_on_failure = False
         self.was_replaced = False
         self.final_state: str | None = None
 
@@ -320,7 +320,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         if is_new:
             self.publisher.note_change()
 
-        is_notable = self.until is not None or monotonic() - self._waiting_since >= self.quiet_wait
+        is_notable = self.until is not None or monotonic() - self._waiting_since >= self.wait_warning_delay
         level = logging.WARNING if is_notable else logging.INFO
         self.log_once(f"{level} {reason}", f"waits for {reason}", level)
 
@@ -543,14 +543,14 @@ class BaseRunner(ABC, Generic[StatusT]):
             self._counted_positions = self.positions
             self.final_state = "failed" if has_failed else "stopped"
             if self.publishes_status:
-                self.publisher.close(may_create=has_failed and self.lists_failure)
+                self.publisher.close(may_create=has_failed and self.creates_topic_on_failure)
         return self.status
 
     def run_attempts(self) -> None:
         """Call `prepare`, then retry `attempt` until it returns or raises a permanent error."""
         self.prepare()
         # Once a continuous run has passed validation, its failure must appear in the cluster's job listing.
-        self.lists_failure |= self.until is None
+        self.creates_topic_on_failure |= self.until is None
 
         while True:
             try:

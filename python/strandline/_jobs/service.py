@@ -123,7 +123,7 @@ def _run_once(jobs: dict[str, BaseJob[Any]], until: Literal["latest", "end"], *,
     exit_code = 0
     for name, job in jobs.items():
         try:
-            print(f"{name}: {job._run(until, lists_failure=True)}")
+            print(f"{name}: {job._run(until, creates_topic_on_failure=True)}")
         except Exception as error:
             if not keep_going:
                 raise
@@ -195,8 +195,8 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
     """Run jobs until a signal arrives or any job ends. With `keep_going`, run until no job is left to restart."""
     started_at = monotonic()
     signals: list[int] = []
-    # Received signals are appended to `signals`. `deadline` is the timer that limits the shutdown.
-    deadline = _catch_signals(signals)
+    # Received signals are appended to `signals`. The first starts the timer, which ends the process if it expires.
+    shutdown_timer = _catch_signals(signals)
     supervisors: dict[str, Supervisor] = {}
 
     def runs() -> dict[str, Run[Any]]:
@@ -232,7 +232,7 @@ def _follow(jobs: dict[str, BaseJob[Any]], address: str | None, *, keep_going: b
             time.sleep(0.1)
     finally:
         halt(runs().values())
-        deadline.cancel()
+        shutdown_timer.cancel()
         if not signals:
             for consequence in filter(None, (run._runner.left_behind() for run in runs().values())):
                 print(f"strandline: all jobs in the file have stopped, and {consequence}", file=sys.stderr)

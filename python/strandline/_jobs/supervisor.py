@@ -73,12 +73,12 @@ class Supervisor:
 
     def _start_run(self, previous: Run[Any] | None) -> Run[Any]:
         """Start a run in the background. A restart keeps the `previous` run's health, positions and counters."""
-        runner = self._job._new_runner(None)
-        runner.lists_failure = True
+        runner = self._job._new_runner(until=None)
+        runner.creates_topic_on_failure = True
         runner.service_started_at = self._service_started_at
         runner.watchdog.stall_timeout = self._stall_timeout
         if self._has_upstream:
-            runner.quiet_wait = _QUIET_WAIT
+            runner.wait_warning_delay = _QUIET_WAIT
 
         if previous is not None:
             runner.health = previous._runner.health
@@ -148,16 +148,16 @@ class Supervisor:
         if listing.jobs:
             return self._may_replace(listing.jobs[0])
         if self._was_listed:
-            self._stand_by("stopped", "will not be restarted, because it was deleted")
+            self._report_no_restart("stopped", "will not be restarted, because it was deleted")
             self.is_done = True
         elif runner.was_replaced:
-            self._stand_by("failed", "cannot be taken back, because it has no status: restart the service")
+            self._report_no_restart("failed", "cannot be taken back, because it has no status: restart the service")
         return not requires_status
 
     def _may_replace(self, listed: ListedJob) -> bool:
         """Return whether a new run may replace the run in the cluster's job listing.
 
-        Another process's run is replaced only once it is inactive, and its state has not changed for a while.
+        A run that started after this service is replaced only once it has been inactive for a while.
         """
         runner = self.run._runner
         listed_state = _ListedState(listed["run"], listed["state"])
@@ -169,18 +169,18 @@ class Supervisor:
         if listed["run"] in self._own_run_ids:
             # A sink's checkpoint is in its database, where a run on another cluster can claim it.
             if runner.was_replaced and unchanged_for >= TAKEBACK_DELAY:
-                self._stand_by("failed", "was taken over by a process that this cluster does not list")
+                self._report_no_restart("failed", "was taken over by a process that this cluster does not list")
             return not runner.was_replaced
         # Do not defer to a run that is older than this service, or to a job of another kind.
         if listed["kind"] != runner.kind or self._predates_service(listed):
             return True
 
         if listed["state"] in ("running", "waiting", "retrying"):
-            self._stand_by("stopped", "is on standby, because another process has taken it over")
+            self._report_no_restart("stopped", "is on standby, because another process has taken it over")
             return False
         is_in_backoff = listed["state"] == "failed" and listed["service_age_ms"] is not None
         if is_in_backoff and unchanged_for < MAX_DELAY + TAKEBACK_DELAY:
-            self._stand_by("failed", "has failed in a newer service, which may restart it")
+            self._report_no_restart("failed", "has failed in a newer service, which may restart it")
             return False
 
         if unchanged_for < TAKEBACK_DELAY:
@@ -194,6 +194,6 @@ class Supervisor:
             return bool(self._predecessor_run_id) and listed["run"] == self._predecessor_run_id
         return listed["service_age_ms"] / 1000 > monotonic() - self._service_started_at + _SAME_AGE
 
-    def _stand_by(self, state: str, reason: str) -> None:
+    def _report_no_restart(self, state: str, reason: str) -> None:
         self.run._runner.final_state = state
         self.run._runner.log_once(reason, reason)

@@ -42,15 +42,15 @@ def check_inputs(client: Connected, job: JobId, inputs: Collection[str], *, must
     if not inputs:
         return
     try:
-        found = list(problems(client, inputs, set(client.topics())))
+        upstream_problems = list(problems(client, inputs, set(client.topics())))
     except KafkaError as error:
         LOG.warning("%s could not check its upstream jobs: %s", job.title, error)
         return
 
-    for other, problem in found:
-        if other["name"] == job.name:
+    for upstream_job, problem in upstream_problems:
+        if upstream_job["name"] == job.name:
             continue
-        if must_be_current and other["state"] in ("failed", "lost"):
+        if must_be_current and upstream_job["state"] in ("failed", "lost"):
             raise job.error(f"{job.title} cannot catch up, because upstream {problem}")
         LOG.warning("the output of %s may be stale: upstream %s", job.title, problem)
 

@@ -117,7 +117,6 @@ class Watchdog:
     def blockage(self, now: float) -> Blockage | None:
         """Return the longest-lasting reason why the job is blocked, if there is one."""
         if self._thread_id is None:
-            # The job's thread has not started.
             return None
 
         waits = []

@@ -65,10 +65,10 @@ def has_columns(schema: object) -> bool:
     return kinds.is_model(schema) or (is_arrow and not is_parsed_text(schema))
 
 
-def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
+def to_arrow(schema: Any, *, with_annotations: bool = False) -> pyarrow.Schema:
     """Return the Arrow schema for a model, or for anything that `pyarrow.schema` accepts.
 
-    With `has_notes`, a model's aliases and defaults are stored in the field metadata.
+    With `with_annotations`, a model's aliases and defaults are stored in the field metadata.
     """
     pa = needs("pyarrow", "this kind of schema")
     if dtypes.is_dtypes(schema):
@@ -81,7 +81,7 @@ def to_arrow(schema: Any, *, has_notes: bool = False) -> pyarrow.Schema:
                 )
 
     if kinds.is_model(schema):
-        return pa.schema(columns.to_arrow(kinds.of_annotation(schema, ""), has_notes=has_notes))
+        return pa.schema(columns.to_arrow(kinds.of_annotation(schema, ""), with_annotations=with_annotations))
     return pa.schema(schema)
 
 
@@ -92,31 +92,31 @@ def for_scan(schema: object) -> object:
     if not has_columns(schema):
         expected = "a pyarrow.Schema, an object with __arrow_c_schema__, a pydantic model or a dataclass"
         raise TypeError(f"schema is {type(schema).__name__}: it must be {expected}{_list_hint(schema)}")
-    return to_arrow(schema, has_notes=True)
+    return to_arrow(schema, with_annotations=True)
 
 
-def declaration(schema: Any, form: str | None, topic: str, is_key: bool) -> Declaration:
+def declaration(schema: Any, format_name: str | None, topic: str, is_key: bool) -> Declaration:
     """Render a schema in the given format. With no format, a model or Arrow schema is declared as plain JSON."""
     # The tuple holds the schema text, format, Protobuf message name, imported files, defaults and model.
     if isinstance(schema, ProtobufSchema):
-        return str(schema), form, schema.message, [], None, None
+        return str(schema), format_name, schema.message, [], None, None
     if isinstance(schema, str):
-        return schema, form, None, [], None, None
+        return schema, format_name, None, [], None, None
     if is_parsed_text(schema):
-        return json.dumps(schema), form, None, [], None, None
+        return json.dumps(schema), format_name, None, [], None, None
     if (message := _message_descriptor(schema)) is not None:
-        return _protobuf_declaration(message, form)
+        return _protobuf_declaration(message, format_name)
 
-    language = form and form.removeprefix("plain-")
+    language = format_name and format_name.removeprefix("plain-")
     kind = _kind_of(schema, language, topic, is_key)
     needs_model = isinstance(schema, type) or language == "protobuf" or kind.has_fixed_size
     model = json.dumps(texts.model(kind)) if needs_model else None
 
     if language == "protobuf":
         text, defaults = texts.protobuf(kind)
-        return text, form, None, [], json.dumps(defaults), model
-    described = texts.avro(kind, set()) if language == "avro" else texts.json_schema(kind)
-    return json.dumps(described, separators=(",", ":")), form or "json", None, [], "{}", model
+        return text, format_name, None, [], json.dumps(defaults), model
+    definition = texts.avro(kind, set()) if language == "avro" else texts.json_schema(kind)
+    return json.dumps(definition, separators=(",", ":")), format_name or "json", None, [], "{}", model
 
 
 def _kind_of(schema: Any, language: str | None, topic: str, is_key: bool) -> kinds.Kind:

@@ -12,13 +12,13 @@ if TYPE_CHECKING:
     from strandline._schemas.kinds import Kind
 
 
-def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
+def to_arrow(kind: Kind, *, with_annotations: bool) -> pyarrow.DataType:
     """Return the Arrow type for reading a `Kind`. Every field is nullable, because a record may omit it."""
     import pyarrow as pa
 
     def to_field(field_kind: Kind, name: str) -> pyarrow.Field:
-        data_type = to_arrow(field_kind, has_notes=has_notes)
-        return pa.field(name, data_type, metadata=_field_metadata(field_kind) if has_notes else None)
+        data_type = to_arrow(field_kind, with_annotations=with_annotations)
+        return pa.field(name, data_type, metadata=_field_metadata(field_kind) if with_annotations else None)
 
     if kind.type_name in ("uuid", "union"):
         return pa.string()
@@ -28,7 +28,7 @@ def to_arrow(kind: Kind, *, has_notes: bool) -> pyarrow.DataType:
     if kind.type_name == "list_":
         return pa.list_(to_field(kind.parts[0], "item"))
 
-    children = [to_arrow(child, has_notes=has_notes) for child in kind.parts]
+    children = [to_arrow(child, with_annotations=with_annotations) for child in kind.parts]
     return getattr(pa, kind.type_name)(*kind.arguments, *children)
 
 
@@ -46,8 +46,8 @@ def _field_metadata(kind: Kind) -> dict[str, str] | None:
             problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which scans do not support"
             warnings.warn(f"{problem}: declare the enclosing object and select the path with columns=", stacklevel=1)
 
-    sources = [path[0] for path in field.validation_aliases if len(path) == 1]
-    names = [*dict.fromkeys([*sources, field.alias or field.name, field.name])]
+    top_level_aliases = [path[0] for path in field.validation_aliases if len(path) == 1]
+    names = [*dict.fromkeys([*top_level_aliases, field.alias or field.name, field.name])]
     if names != [field.name]:
         metadata["strandline.names"] = json.dumps(names)
 

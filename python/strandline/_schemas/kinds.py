@@ -75,17 +75,19 @@ def is_model(schema: object) -> bool:
     return isinstance(schema, type) and (hasattr(schema, "model_fields") or dataclasses.is_dataclass(schema))
 
 
-def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tuple[type, ...] = ()) -> Kind:
-    """Convert the annotation of the field at `path`. `notes` holds constraints, and `around` the enclosing models."""
+def of_annotation(
+    hint: Any, path: str, constraints: tuple[Any, ...] = (), enclosing_models: tuple[type, ...] = ()
+) -> Kind:
+    """Convert the annotation of the field at `path`, given its constraints and the models that enclose it."""
     origin = get_origin(hint)
     arguments = get_args(hint)
 
     def inner(part: Any) -> Kind:
-        return of_annotation(part, path, notes, around)
+        return of_annotation(part, path, constraints, enclosing_models)
 
     if origin is Annotated:
-        constraints = [part for note in arguments[1:] for part in getattr(note, "metadata", [note])]
-        return of_annotation(arguments[0], path, (*notes, *constraints), around)
+        added_constraints = [part for note in arguments[1:] for part in getattr(note, "metadata", [note])]
+        return of_annotation(arguments[0], path, (*constraints, *added_constraints), enclosing_models)
     if origin in (Union, types.UnionType):
         branches = [inner(argument) for argument in arguments if argument is not type(None)]
         return _union(branches, allows_none=type(None) in arguments)
@@ -102,9 +104,9 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         # This is a `typing.NewType`.
         return inner(hint.__supertype__)
     if hint is Decimal:
-        return _of_decimal(notes)
-    if is_model(hint) and hint not in around:
-        return _of_model(hint, path, around)
+        return _of_decimal(constraints)
+    if is_model(hint) and hint not in enclosing_models:
+        return _of_model(hint, path, enclosing_models)
 
     if getattr(hint, "__module__", "").startswith("pydantic"):
         hint = _PYDANTIC_TYPES.get(getattr(hint, "__name__", ""), hint)
@@ -112,7 +114,7 @@ def of_annotation(hint: Any, path: str, notes: tuple[Any, ...] = (), around: tup
         if origin is None and isinstance(hint, type) and issubclass(hint, base):
             return kind
 
-    problem = "contains itself" if hint in around else "has no equivalent schema type"
+    problem = "contains itself" if hint in enclosing_models else "has no equivalent schema type"
     where = f"field {path} is" if path else "the schema is"
     raise TypeError(f"{where} {hint!r}, which {problem}: annotate it with another type, or declare the schema as text")
 
@@ -202,10 +204,10 @@ def _combined_choices(branches: list[Kind]) -> tuple[Any, ...]:
     return tuple(dict.fromkeys(choices))
 
 
-def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | None:
+def _field(field: ModelField, path: str, enclosing_models: tuple[type, ...]) -> Kind | None:
     """Convert a model field. Keep a default that JSON can express. A nullable field without one defaults to null."""
     try:
-        kind = of_annotation(field.hint, f"{path}.{field.name}".lstrip("."), field.constraints, around)
+        kind = of_annotation(field.hint, f"{path}.{field.name}".lstrip("."), field.constraints, enclosing_models)
     except TypeError:
         if field.is_computed or field.is_excluded:
             return None
@@ -219,12 +221,12 @@ def _field(field: ModelField, path: str, around: tuple[type, ...]) -> Kind | Non
     default = field.default.value if isinstance(field.default, enum.Enum) else field.default
     is_number = isinstance(default, int | float) and type(default) in (int, float) and math.isfinite(default)
     is_empty = type(default) in (list, dict) and not default
-    is_plain = type(default) in (bool, str) and kind.type_name in ("bool_", "string")
-    if (is_number and kind.type_name != "decimal128") or is_empty or is_plain:
+    is_bool_or_string = type(default) in (bool, str) and kind.type_name in ("bool_", "string")
+    if (is_number and kind.type_name != "decimal128") or is_empty or is_bool_or_string:
         return replace(kind, default=default)
 
-    has_none = default is None or default is dataclasses.MISSING
-    return replace(kind, default=None if kind.is_nullable and has_none else REQUIRED)
+    is_none_or_missing = default is None or default is dataclasses.MISSING
+    return replace(kind, default=None if kind.is_nullable and is_none_or_missing else REQUIRED)
 
 
 def of_arrow(data_type: Any, title: str) -> Kind:

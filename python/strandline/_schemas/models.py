@@ -49,7 +49,7 @@ def fields_of(model: Any) -> list[ModelField]:
         default = info.default
         if info.default_factory is not None or info.is_required():
             default = _constant_default(info.default_factory)
-        sources = _paths(info.validation_alias) if model.model_config.get("validate_by_alias", True) else ()
+        alias_paths = _paths(info.validation_alias) if model.model_config.get("validate_by_alias", True) else ()
         field = ModelField(
             name,
             info.annotation,
@@ -57,7 +57,7 @@ def fields_of(model: Any) -> list[ModelField]:
             default=default,
             is_required=info.is_required(),
             alias=written_alias(model, name, info.serialization_alias),
-            validation_aliases=sources,
+            validation_aliases=alias_paths,
             is_excluded=info.exclude is True,
         )
         fields.append(field)

@@ -55,45 +55,47 @@ class ResolvedFormat(NamedTuple):
     column_schema: Any
 
 
-def resolve(form: Any, schema: Any, *, is_key: bool = False, default: str | None = None) -> ResolvedFormat:
+def resolve(given_format: Any, schema: Any, *, is_key: bool = False, default: str | None = None) -> ResolvedFormat:
     """Return a reader's format, which is a `PlainFormat` for plain records, and the schema of the columns to read.
 
     An Avro or Protobuf definition overrides the reader's `default` format.
     """
-    if isinstance(form, PlainFormat):
-        return ResolvedFormat(form, schema)
+    if isinstance(given_format, PlainFormat):
+        return ResolvedFormat(given_format, schema)
 
-    format_name = "key_format" if is_key else "value_format"
-    schema_name = "key_schema" if is_key else "schema"
+    format_option = "key_format" if is_key else "value_format"
+    schema_option = "key_schema" if is_key else "schema"
     if _is_schema_file(schema):
         raise TypeError(
-            f"{schema_name} is the path {str(schema)!r}: pass the file's contents, as Path.read_text() does"
+            f"{schema_option} is the path {str(schema)!r}: pass the file's contents, as Path.read_text() does"
         )
 
     language = language_of(schema)
-    if language is not None and form in (None, "auto", default, language):
-        form = f"plain-{language}"
-    elif language is not None and form != f"plain-{language}":
+    if language is not None and given_format in (None, "auto", default, language):
+        given_format = f"plain-{language}"
+    elif language is not None and given_format != f"plain-{language}":
         # These formats accept a schema of columns, so the schema's type is at fault.
-        error = TypeError if form in ("json", "schema", "debezium") else ValueError
+        error = TypeError if given_format in ("json", "schema", "debezium") else ValueError
         raise error(
-            f"{schema_name} is read as a definition in {language.title()}, but "
-            f'{format_name} is "{form}": pass {format_name}="{language}" for records without a schema ID, or omit '
-            f"{schema_name}"
+            f"{schema_option} is read as a definition in {language.title()}, but "
+            f'{format_option} is "{given_format}": pass {format_option}="{language}" for records without a '
+            f"schema ID, or omit {schema_option}"
         )
 
-    if form not in FORMATS:
+    if given_format not in FORMATS:
         if is_key and schema is not None:
             raise TypeError(
                 f"key_schema is {type(schema).__name__}: it must be an Avro or Protobuf definition, unless key_format "
                 'is "plain-avro" or "plain-protobuf"'
             )
-        return ResolvedFormat(form, schema)
+        return ResolvedFormat(given_format, schema)
     if schema is None:
-        raise ValueError(f'{format_name} is "{form}", whose records do not identify their schema: pass {schema_name}=')
+        raise ValueError(
+            f'{format_option} is "{given_format}", whose records do not identify their schema: pass {schema_option}='
+        )
 
     declares_columns = has_columns(schema) and not is_key
-    plain_format = PlainFormat.of(declaration(schema, form, "record", is_key))
+    plain_format = PlainFormat.of(declaration(schema, given_format, "record", is_key))
     return ResolvedFormat(plain_format, schema if declares_columns else None)
 
 

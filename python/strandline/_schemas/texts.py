@@ -68,7 +68,7 @@ def _problem(field: Kind, form: str | None) -> str | None:
     return None
 
 
-def _written(record: Kind) -> list[Kind]:
+def _written_fields(record: Kind) -> list[Kind]:
     return [field for field in record.parts if not (field.model_field and field.model_field.is_excluded)]
 
 
@@ -83,7 +83,7 @@ def _unsupported_error(language: str, field: str, what: str) -> ValueError:
     )
 
 
-def _checked(name: str, language: str) -> str:
+def _checked_name(name: str, language: str) -> str:
     if not _NAME.fullmatch(name):
         rule = "may contain only ASCII letters, digits and underscores, and must not start with a digit"
         raise ValueError(f"invalid name {name!r} in the schema: {language} names {rule}")
@@ -143,8 +143,8 @@ def _record(kind: Kind, defined: set[DefinedStruct]) -> Any:
         return name
 
     fields = []
-    for part in _written(kind):
-        field = {"name": _checked(part.name, "Avro"), "type": avro(part, defined)}
+    for part in _written_fields(kind):
+        field = {"name": _checked_name(part.name, "Avro"), "type": avro(part, defined)}
         if part.default is not REQUIRED:
             field["default"] = part.default
         if python_name := _python_name(part):
@@ -166,7 +166,7 @@ def _name(kind: Kind, defined: set[DefinedStruct], language: str) -> _StructName
     while any(known_name == name and known_fields != fields for known_name, known_fields in defined):
         name += "_"
     is_new = DefinedStruct(name, fields) not in defined
-    defined.add(DefinedStruct(_checked(name, language), fields))
+    defined.add(DefinedStruct(_checked_name(name, language), fields))
     return _StructName(name, is_new)
 
 
@@ -213,7 +213,7 @@ class _ProtobufFile:
         self._messages[name] = ""
         lines = []
         for number, field in _numbered(struct):
-            lines.append(f"  {self._field_type(field)} {_checked(field.name, 'Protobuf')} = {number};\n")
+            lines.append(f"  {self._field_type(field)} {_checked_name(field.name, 'Protobuf')} = {number};\n")
         self._messages[name] = f"\nmessage {name} {{\n{''.join(lines)}}}\n"
 
         for field in struct.parts:
@@ -251,41 +251,41 @@ def _numbered(message: Kind) -> list[tuple[int, Kind]]:
 
 def model(root: Kind) -> dict[str, Any]:
     """Return the internal JSON Schema that `src/formats/codecs/declared/model.rs` reads. It is never registered."""
-    return _described(root, has_notes=True)
+    return _to_json_schema(root, with_annotations=True)
 
 
-def _property(field: Kind, has_notes: bool) -> dict[str, Any]:
-    schema = _described(field, has_notes)
+def _property(field: Kind, with_annotations: bool) -> dict[str, Any]:
+    schema = _to_json_schema(field, with_annotations)
     if field.default is not REQUIRED:
         schema["default"] = field.default
-    if has_notes and field.model_field is not None:
+    if with_annotations and field.model_field is not None:
         schema |= {"strandline.name": _python_name(field), "strandline.default": field.model_field.default_json()}
     return schema
 
 
 def json_schema(root: Kind) -> dict[str, Any]:
     """Return a type as a JSON Schema, whose objects allow no other properties."""
-    return {"$schema": "http://json-schema.org/draft-07/schema#", **_described(root)}
+    return {"$schema": "http://json-schema.org/draft-07/schema#", **_to_json_schema(root)}
 
 
-def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
-    """Convert a type to JSON Schema. With `has_notes`, add the `strandline.*` annotations."""
+def _to_json_schema(kind: Kind, with_annotations: bool = False) -> dict[str, Any]:
+    """Convert a type to JSON Schema. With `with_annotations`, add the `strandline.*` annotations."""
     if kind.type_name == "union":
-        branches = [_described(part, has_notes) for part in kind.parts]
+        branches = [_to_json_schema(part, with_annotations) for part in kind.parts]
         if kind.is_nullable:
             branches.append({"type": "null"})
         return {"anyOf": branches}
 
     if kind.type_name == "struct":
-        schema = _object_schema(kind, has_notes)
+        schema = _object_schema(kind, with_annotations)
     elif kind.type_name == "list_":
-        schema = {"type": "array", "items": _described(kind.parts[0], has_notes)}
+        schema = {"type": "array", "items": _to_json_schema(kind.parts[0], with_annotations)}
     elif kind.type_name == "map_":
-        schema = _map_schema(kind, has_notes)
+        schema = _map_schema(kind, with_annotations)
     else:
         schema = _scalar_schema(kind)
 
-    if has_notes and kind.length is not None:
+    if with_annotations and kind.length is not None:
         schema["strandline.length"] = kind.length
     if kind.choices:
         schema["enum"] = [*kind.choices, None] if kind.is_nullable else list(kind.choices)
@@ -294,25 +294,25 @@ def _described(kind: Kind, has_notes: bool = False) -> dict[str, Any]:
     return schema
 
 
-def _object_schema(struct: Kind, has_notes: bool) -> dict[str, Any]:
-    fields = _written(struct)
-    properties = {field.name: _property(field, has_notes) for field in fields}
+def _object_schema(struct: Kind, with_annotations: bool) -> dict[str, Any]:
+    fields = _written_fields(struct)
+    properties = {field.name: _property(field, with_annotations) for field in fields}
     schema = {"title": struct.title, "type": "object", "properties": properties, "additionalProperties": False}
 
     required = [field.name for field in fields if field.default is REQUIRED]
     if required:
         schema["required"] = required
-    if has_notes:
+    if with_annotations:
         excluded = [field for field in struct.parts if field.model_field and field.model_field.is_excluded]
         schema["strandline.excluded"] = [name for field in excluded for name in (field.name, _python_name(field))]
     return schema
 
 
-def _map_schema(kind: Kind, has_notes: bool) -> dict[str, Any]:
+def _map_schema(kind: Kind, with_annotations: bool) -> dict[str, Any]:
     keys, values = kind.parts
-    schema = {"type": "object", "additionalProperties": _described(values, has_notes), _EXACT: "map"}
+    schema = {"type": "object", "additionalProperties": _to_json_schema(values, with_annotations), _EXACT: "map"}
     if keys.type_name == "string" and keys.choices:
-        schema["propertyNames"] = _described(keys)
+        schema["propertyNames"] = _to_json_schema(keys)
     return schema
 
 

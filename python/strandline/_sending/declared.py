@@ -22,9 +22,9 @@ def _nanos(duration: dt.timedelta, finer: object = None) -> int:
 
 def reduced(value: Any) -> tuple[str, str, Any]:
     """Reduce an object to a type tag, a tag-specific string and a simpler value. Times become nanoseconds."""
-    kind = type(value)
+    value_type = type(value)
     match value:
-        case _ if kind.__name__ in MISSING:
+        case _ if value_type.__name__ in MISSING:
             return "value", "", None
         case dt.datetime():
             parts = (value.year, value.month, value.day, value.hour, value.minute, value.second, value.microsecond)
@@ -38,28 +38,28 @@ def reduced(value: Any) -> tuple[str, str, Any]:
             return "digits", str(value), None
         case UUID():
             return "uuid", "", value.bytes
-        case int() if kind is int:
+        case int() if value_type is int:
             return ("integer", "", value) if abs(value) < 2**126 else ("digits", str(value), None)
-        case _ if hasattr(kind, "SerializeToString"):
+        case _ if hasattr(value_type, "SerializeToString"):
             return "message", value.DESCRIPTOR.full_name, value.SerializeToString()
         case ModelFields():
             return "model", "", value.fields
         case _ if (fields := fields_of(value)) is not None:
             if isinstance(fields, ModelFields):
-                return "model", kind.__name__, fields.fields
-            return "record", kind.__name__, fields
-        case _ if kind.__name__ == "datetime64" and value.dtype == "M8[ns]" and value.item() is not None:
+                return "model", value_type.__name__, fields.fields
+            return "record", value_type.__name__, fields
+        case _ if value_type.__name__ == "datetime64" and value.dtype == "M8[ns]" and value.item() is not None:
             return "timestamp", "", value.item()
 
     try:
-        form, simpler_value = plain(value)
+        tag, simpler_value = plain(value)
     except TypeError:
-        form = "other"
+        tag = "other"
         simpler_value = None
-    if form == "floats":
+    if tag == "floats":
         return "floats", "", simpler_value
-    if form in ("value", "nanoseconds"):
-        return "value" if form == "value" else "duration", "", simpler_value
+    if tag in ("value", "nanoseconds"):
+        return "value" if tag == "value" else "duration", "", simpler_value
     return "other", f"{value!r}", None
 
 

@@ -98,7 +98,9 @@ class _Columns:
         if name == self.headers:
             return _headers(cells, name)
         if name in (*self.record_part_columns, self.timestamp):
-            return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
+            return _convert_record_part(
+                cells, name, of_pandas, is_key=name in self.keys, is_timestamp=name == self.timestamp
+            )
 
         if of_pandas and self.is_json and self.is_field(name):
             cells = with_text_names(cells)
@@ -169,8 +171,8 @@ class _Columns:
             warnings.warn(f"{problem}: remove this lone surrogate to keep the column's type", stacklevel=6)
             return pa.array(self.texts(cells, name), pa.large_string())
 
-        is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
-        self.cell_notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
+        has_foreign_values = has_foreign_nulls(cells) or has_foreign_parts(cells)
+        self.cell_notes.setdefault(name, _MAY_BE_TEXT if has_foreign_values else "objects")
         return column
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
@@ -327,7 +329,9 @@ def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:
     return replaced(pa.table({"": column}), pa.types.is_decimal128, with_more_digits)[0].combine_chunks()
 
 
-def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool) -> pyarrow.Array:
+def _convert_record_part(
+    cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool
+) -> pyarrow.Array:
     """Convert cells that each form an entire key, value, timestamp or partition."""
     import pyarrow as pa
 
@@ -393,7 +397,7 @@ def _convert_frame(data: object, columns: _Columns) -> object:
         for name in {*keys} & {*data.columns}:
             if data[name].null_count() and data[name].dtype.is_float():
                 warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
-        return _of_polars(data, columns)
+        return _convert_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         return _stream_lazy_frame(data)
     elif (datasets := imported("pyarrow.dataset")) is not None and isinstance(data, datasets.Dataset):
@@ -411,8 +415,8 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
     import pyarrow as pa
 
     names = [str(name) for name in frame.columns]
-    levels = _levels(frame, names)
-    names += levels
+    index_columns = _index_columns(frame, names)
+    names += index_columns
     if len(set(names)) < len(names):
         duplicate = next(name for position, name in enumerate(names) if name in names[:position])
         raise ValueError(f"two columns are named {duplicate!r}: rename one of them")
@@ -435,12 +439,12 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
             if columns.allow_nan:
                 arrays[position] = arrays[position].fill_null(math.nan)
 
-    special |= {frame.shape[1] + position: values for position, values in enumerate(levels.values())}
+    special |= {frame.shape[1] + position: values for position, values in enumerate(index_columns.values())}
     arrays |= {position: _column(series, names[position], columns) for position, series in special.items()}
     return columns.table([arrays[position] for position in range(len(names))], names)
 
 
-def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
+def _index_columns(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
     """Return the index levels as columns named as in `reset_index`, or nothing if the index is just row numbers."""
     import pandas as pd
 
@@ -575,7 +579,7 @@ def _special_columns(schema: polars.Schema) -> list[str]:
     return [name for name, dtype in schema.items() if is_special(dtype)]
 
 
-def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
+def _convert_polars(frame: polars.DataFrame, columns: _Columns) -> object:
     """Convert the "special" polars columns, which cannot be sent as they are, to typed arrays or JSON strings."""
     import polars as pl
 

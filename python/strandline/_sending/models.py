@@ -47,29 +47,29 @@ class ModelFields(Mapping[str, Any]):
 
 def fields_of(value: Any) -> dict[str, Any] | ModelFields | None:
     """Return the fields of a model or dataclass instance, or `None` for any other object."""
-    kind = type(value)
-    if not hasattr(kind, "model_fields"):
-        if not dataclasses.is_dataclass(kind):
+    value_type = type(value)
+    if not hasattr(value_type, "model_fields"):
+        if not dataclasses.is_dataclass(value_type):
             return None
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
+        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value_type)}
 
-    infos = kind.model_fields
+    field_infos = value_type.model_fields
     extra = value.model_extra or {}
-    is_plain = not kind.model_computed_fields and not kind.model_config.get("serialize_by_alias")
-    if is_plain and not any(info.exclude or getattr(info, "exclude_if", None) for info in infos.values()):
-        return {name: getattr(value, name) for name in infos} | extra
+    is_plain = not value_type.model_computed_fields and not value_type.model_config.get("serialize_by_alias")
+    if is_plain and not any(info.exclude or getattr(info, "exclude_if", None) for info in field_infos.values()):
+        return {name: getattr(value, name) for name in field_infos} | extra
 
     fields = []
-    for name, info in infos.items():
+    for name, info in field_infos.items():
         field_value = getattr(value, name)
         exclude_if = getattr(info, "exclude_if", None)
         is_excluded = info.exclude is True or bool(exclude_if and exclude_if(field_value))
-        written_name = written_alias(kind, name, info.serialization_alias) or name
+        written_name = written_alias(value_type, name, info.serialization_alias) or name
         fields.append(ModelField(name, written_name, is_excluded, is_computed=False, value=field_value))
 
     for name, field_value in extra.items():
         fields.append(ModelField(name, name, is_excluded=False, is_computed=False, value=field_value))
-    for name, info in kind.model_computed_fields.items():
-        written_name = written_alias(kind, name, info.alias) or name
+    for name, info in value_type.model_computed_fields.items():
+        written_name = written_alias(value_type, name, info.alias) or name
         fields.append(ModelField(name, written_name, is_excluded=False, is_computed=True, value=getattr(value, name)))
     return ModelFields(fields)

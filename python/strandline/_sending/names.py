@@ -17,7 +17,7 @@ def with_text_names(cells: list[Any]) -> list[Any]:
 
     def decoded(cell: Any) -> Any:
         if isinstance(cell, dict):
-            return {texts.get(name, name): decoded(part) for name, part in cell.items()}
+            return {decoded_names.get(name, name): decoded(part) for name, part in cell.items()}
         return [*map(decoded, cell)] if isinstance(cell, list | tuple) else cell
 
     # Collect the keys of all nested dicts, one nesting level at a time.
@@ -32,9 +32,13 @@ def with_text_names(cells: list[Any]) -> list[Any]:
         if not parts:
             break
 
-    texts = {name: name.decode(errors="surrogateescape") for name in names if isinstance(name, bytes)}
-    are_texts = all(isinstance(name, str | bytes) for name in names) and all(map(str.isprintable, texts.values()))
-    return [*map(decoded, cells)] if texts and are_texts and names.isdisjoint(texts.values()) else cells
+    decoded_names = {name: name.decode(errors="surrogateescape") for name in names if isinstance(name, bytes)}
+    are_all_text = all(isinstance(name, str | bytes) for name in names) and all(
+        map(str.isprintable, decoded_names.values())
+    )
+    return (
+        [*map(decoded, cells)] if decoded_names and are_all_text and names.isdisjoint(decoded_names.values()) else cells
+    )
 
 
 def check_names(table: object, sent: Collection[str] | None) -> None:

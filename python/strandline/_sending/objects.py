@@ -259,10 +259,11 @@ class Typed:
             return self.column(cleaned, may_be_text)
 
         has_floats = bool(groups & NUMBERS - {int})
-        sets_nan_apart = has_floats and self.is_nested and not self.is_json
+        # In a nested field of a schema-based format, NaN gets its own union child.
+        separates_nan = has_floats and self.is_nested and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
         # Fast path for cells of one simple type. Only NaN differs from itself.
-        if is_simple and not (sets_nan_apart and any(map(operator.ne, cells, cells))):
+        if is_simple and not (separates_nan and any(map(operator.ne, cells, cells))):
             try:
                 return self._single_type_array(
                     cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups
@@ -270,39 +271,39 @@ class Typed:
             except OverflowError:
                 pass
 
-        rows = self._rows_by_kind(cells, has_floats=has_floats, sets_nan_apart=sets_nan_apart)
+        rows_by_kind = self._rows_by_kind(cells, has_floats=has_floats, separates_nan=separates_nan)
         special_kinds = (("null", _NONE), ("absent", Absent), ("nan", "nan"))
-        special = {name: rows.pop(kind) for name, kind in special_kinds if kind in rows}
-        may_be_text |= object in rows
+        special_rows = {name: rows_by_kind.pop(kind) for name, kind in special_kinds if kind in rows_by_kind}
+        may_be_text |= object in rows_by_kind
 
         # Small and large integers share one array only if all of them are unsigned NumPy integers.
-        if "uint64" in rows:
-            integers = [*rows["uint64"], *rows.get(int, ())]
+        if "uint64" in rows_by_kind:
+            integers = [*rows_by_kind["uint64"], *rows_by_kind.get(int, ())]
             if all(type(cells[row]).__name__.startswith("uint") for row in integers):
-                rows["uint64"] += rows.pop(int, ())
+                rows_by_kind["uint64"] += rows_by_kind.pop(int, ())
             else:
                 may_be_text = True
-        _merge_dicts(rows)
+        _merge_dicts(rows_by_kind)
 
-        if len(rows) == 1 and special.keys() <= {"null"} and not may_be_text:
-            nulls = set(special.get("null", ()))
+        if len(rows_by_kind) == 1 and special_rows.keys() <= {"null"} and not may_be_text:
+            nulls = set(special_rows.get("null", ()))
             return self._array_of_kind(
-                next(iter(rows)), [None if row in nulls else cell for row, cell in enumerate(cells)]
+                next(iter(rows_by_kind)), [None if row in nulls else cell for row, cell in enumerate(cells)]
             )
-        if not rows and special.keys() <= {"null"}:
+        if not rows_by_kind and special_rows.keys() <= {"null"}:
             return pa.nulls(len(cells))
 
         children = [
             (label, child_rows, pa.repeat(math.nan if label == "nan" else None, len(child_rows)))
-            for label, child_rows in special.items()
+            for label, child_rows in special_rows.items()
         ]
-        children += self._value_children(cells, rows)
+        children += self._value_children(cells, rows_by_kind)
         if may_be_text:
             # Add an empty string child, because the common supertype of string and any other type is string.
             children.append(("text", [], pa.array([], pa.string())))
         return _union(children, len(cells))
 
-    def _rows_by_kind(self, cells: Sequence[Any], *, has_floats: bool, sets_nan_apart: bool) -> dict[object, list[int]]:
+    def _rows_by_kind(self, cells: Sequence[Any], *, has_floats: bool, separates_nan: bool) -> dict[object, list[int]]:
         """Group the row indexes by the kind of array that can hold their cells."""
         rows: dict[object, list[int]] = {}
         for row, cell in enumerate(cells):
@@ -311,7 +312,7 @@ class Typed:
                 kind = (dict, *cell)
             elif kind is int and not -(2**63) <= cell < 2**63:
                 kind = "uint64" if 0 < cell < 2**64 else object
-            elif kind in NUMBERS and sets_nan_apart and cell != cell:
+            elif kind in NUMBERS and separates_nan and cell != cell:
                 kind = "nan"
             elif kind is float and cell != cell and (self.nan_is_null or not has_floats):
                 kind = _NONE
@@ -345,11 +346,11 @@ class Typed:
             return pa.array(cells, pa.uint64())
 
         mask = pa.array([cell is None for cell in cells])
-        inner = Typed(self.is_json, nan_is_null=True, is_nested=True)
+        nested_converter = Typed(self.is_json, nan_is_null=True, is_nested=True)
         if isinstance(kind, tuple) and kind[0] is dict:
             for name in _doubled_names(kind):
                 raise ValueError(f"a dict has the name {name!r} both as text and as bytes: rename one of them")
-            parts = [*inner._field_arrays(kind[1:], cells)]
+            parts = [*nested_converter._field_arrays(kind[1:], cells)]
             if not parts:
                 return pa.array([None if cell is None else {} for cell in cells], pa.struct([]))
             return pa.StructArray.from_arrays(parts, kind[1:], mask=mask)
@@ -358,26 +359,26 @@ class Typed:
             return self._single_type_array(cells, self.nan_is_null)
 
         # The remaining kinds are lists, and dicts that become maps. Both need offsets into their flattened items.
-        present = [cell for cell in cells if cell is not None]
-        ends = [0]
+        non_null_cells = [cell for cell in cells if cell is not None]
+        offsets = [0]
         for cell in cells:
-            ends.append(ends[-1] + (0 if cell is None else len(cell)))
+            offsets.append(offsets[-1] + (0 if cell is None else len(cell)))
         if kind is dict:
-            keys = self.column(_map_keys(present))
-            values = inner.column([value for cell in present for value in cell.values()])
-            return pa.MapArray.from_arrays(pa.array(ends, pa.int32()), keys, values, mask=mask)
+            keys = self.column(_map_keys(non_null_cells))
+            values = nested_converter.column([value for cell in non_null_cells for value in cell.values()])
+            return pa.MapArray.from_arrays(pa.array(offsets, pa.int32()), keys, values, mask=mask)
 
-        are_arrays = all(
-            type(array).__name__ == "ndarray" and array.ndim == 1 and array.dtype == present[0].dtype != "O"
-            for array in present
+        are_same_dtype_arrays = all(
+            type(array).__name__ == "ndarray" and array.ndim == 1 and array.dtype == non_null_cells[0].dtype != "O"
+            for array in non_null_cells
         )
-        if are_arrays:
-            items = pa.concat_arrays([self._single_type_array(cell, nan_is_null=True) for cell in present])
+        if are_same_dtype_arrays:
+            items = pa.concat_arrays([self._single_type_array(cell, nan_is_null=True) for cell in non_null_cells])
             if items.null_count and pa.types.is_floating(items.type) and not self.is_json:
                 items = _with_nan_apart(items)
         else:
-            items = inner.column([item for cell in present for item in cell])
-        return pa.LargeListArray.from_arrays(ends, items, mask=mask)
+            items = nested_converter.column([item for cell in non_null_cells for item in cell])
+        return pa.LargeListArray.from_arrays(offsets, items, mask=mask)
 
     def _field_arrays(self, names: Sequence[object], dicts: list[Any]) -> Iterator[pyarrow.Array]:
         """Convert each field to an array. All dicts that are missing a field share one converted `Absent` cell."""
@@ -389,9 +390,9 @@ class Typed:
             for name in cell or ():
                 rows_by_name[name].append(row)
 
-        count = sum(cell is not None for cell in dicts)
+        non_null_count = sum(cell is not None for cell in dicts)
         for name, rows in rows_by_name.items():
-            if not is_sparse or len(rows) == count:
+            if not is_sparse or len(rows) == non_null_count:
                 yield self.column([None if cell is None else cell[name] for cell in dicts])
                 continue
             # These int32 indexes start as zero, which selects the `Absent` cell.

@@ -28,12 +28,14 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
     TypeError
         If the value is not JSON-serializable.
     """
-    kind = type(value)
+    value_type = type(value)
     match value:
-        case _ if kind.__name__ in MISSING:
+        case _ if value_type.__name__ in MISSING:
             return "value", None
         # These types fill entire columns, so check them before the slower cases.
-        case _ if kind.__name__ in ("ndarray", "int64") and kind.__module__ == "numpy" and value.dtype.kind != "c":
+        case _ if (
+            value_type.__name__ in ("ndarray", "int64") and value_type.__module__ == "numpy" and value.dtype.kind != "c"
+        ):
             return _reduce_numpy(value, is_key)
         case UUID():
             return "value", str(value)
@@ -50,7 +52,7 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
             return "json", str(value) if is_key or abs(value.adjusted()) > 76 else format(value, "f")
         case str():
             # The writer handles plain strings itself, unless they contain a lone surrogate.
-            return ("json", json.dumps(value)) if kind is str else ("value", str.__str__(value))
+            return ("json", json.dumps(value)) if value_type is str else ("value", str.__str__(value))
         case bytes() | bytearray() | memoryview():
             return "value", bytes(value)
         case dt.date() | dt.time():
@@ -60,23 +62,23 @@ def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
             return "nanoseconds", micros * 1000 + getattr(value, "nanoseconds", 0)
         case Mapping():
             return "value", dict(value)
-        case _ if kind.__name__ in _INTERVALS and not (is_key and isinstance(value, tuple)):
+        case _ if value_type.__name__ in _INTERVALS and not (is_key and isinstance(value, tuple)):
             return "value", _interval(value)
         case _ if is_list(value):
             return "value", list(value)
-        case _ if hasattr(kind, "model_dump_json"):
+        case _ if hasattr(value_type, "model_dump_json"):
             return "json", str(value.model_dump_json())
-        case _ if dataclasses.is_dataclass(kind):
-            return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(kind)}
-        case _ if kind.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
+        case _ if dataclasses.is_dataclass(value_type):
+            return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(value_type)}
+        case _ if value_type.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
             return _reduce_numpy(value, is_key)
-        case _ if kind.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
+        case _ if value_type.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
             return "value", value.as_py()
-        case _ if kind.__name__ == "Period":
+        case _ if value_type.__name__ == "Period":
             return "value", str(value)
-        case _ if kind.__name__ == "Interval":
+        case _ if value_type.__name__ == "Interval":
             return "value", {"left": value.left, "right": value.right, "closed": value.closed}
-    raise TypeError(f"{value!r} is {kind.__name__}, which JSON does not support: convert it to text or numbers")
+    raise TypeError(f"{value!r} is {value_type.__name__}, which JSON does not support: convert it to text or numbers")
 
 
 def is_list(value: object) -> bool:

@@ -54,28 +54,28 @@ _SCALE = 18
 _INTERVAL = re.compile(r"P(?:(-?\d+)Y)?(?:(-?\d+)M)?(?:(-?\d+)D)?(?:T(?:(-?\d+)H)?(?:(-?\d+)M)?(?:(-?[\d.]+)S)?)?")
 
 
-def table_of(job: str, state: CaptureState, rest: Name) -> JobTable | None:
+def table_of(job: str, state: CaptureState, table_name: Name) -> JobTable | None:
     """Return the capture's table named `TABLE` or `SCHEMA.TABLE`, if it exists."""
     tables = saved_tables(state)
-    if (title := _title_of(job, ".".join(rest), tables)) is None:
+    if (qualified_name := _title_of(job, ".".join(table_name), tables)) is None:
         return None
 
-    saved = tables[title]
-    if saved["reading"]:
+    saved_table = tables[qualified_name]
+    if saved_table["reading"]:
         advice = 'Retry after the capture has caught up, for example with run(until="latest")'
-        raise NotReady(f"capture {job!r} has yet to read table {title}, so its topic may lack rows. {advice}")
+        raise NotReady(f"capture {job!r} has yet to read table {qualified_name}, so its topic may lack rows. {advice}")
 
-    columns = {column.name: column for column in columns_of(saved["shape"], "kept")}
+    columns = {column.name: column for column in columns_of(saved_table["shape"], "kept")}
     base_types = {name: _base_of(column)[0] for name, column in columns.items()}
-    captured = CapturedColumns(f"{job}.{title}", columns)
+    captured = CapturedColumns(f"{job}.{qualified_name}", columns)
     return JobTable(
-        topic=topic_of(job, title),
-        saved_id=saved["topic_id"],
-        ends={int(partition): end for partition, end in saved["ends"].items()},
+        topic=topic_of(job, qualified_name),
+        saved_id=saved_table["topic_id"],
+        ends={int(partition): end for partition, end in saved_table["ends"].items()},
         schema=pa.schema([(name, _arrow_type(column)) for name, column in columns.items()]),
         rows=captured.rows,
         sql_types={name: _SQL_TYPES[type_oid] for name, type_oid in base_types.items() if type_oid in _SQL_TYPES},
-        key=tuple(saved["key"]),
+        key=tuple(saved_table["key"]),
         captured=captured,
     )
 
@@ -147,14 +147,14 @@ class CapturedColumns(NamedTuple):
     def decode(self, texts: pa.RecordBatch) -> pa.RecordBatch:
         """Convert text columns to their types in `JobTable.schema`."""
         names = texts.schema.names
-        return pa.record_batch([_typed(self.title, self.columns[name], texts[name]) for name in names], names)
+        return pa.record_batch([_parse_column(self.title, self.columns[name], texts[name]) for name in names], names)
 
     def rows(self, topic: Topic | DataDirTopic, records: NativeScan, names: list[str]) -> Iterator[pa.RecordBatch]:
         """Implement `JobTable.rows`."""
         return map(self.decode, self.texts(topic, records, names))
 
 
-def _typed(title: str, column: Column, texts: pa.Array) -> pa.Array:
+def _parse_column(title: str, column: Column, texts: pa.Array) -> pa.Array:
     """Parse a column's strings into its Arrow type.
 
     A domain's values are in PostgreSQL's text format, even if its base type has a native JSON form.

@@ -20,11 +20,11 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 
 
-def warn(client: Readable, tables: Tables, keywords: Collection[str], known: Collection[str]) -> None:
+def warn(client: Readable, tables: Tables, keywords: Collection[str], known_topics: Collection[str]) -> None:
     """Warn about each view that is read by its bare name, unless the topic was passed explicitly in `keywords`."""
-    deliberate = {(keyword.lower(),) for keyword in keywords}
+    explicit_names = {(keyword.lower(),) for keyword in keywords}
     for name, (topic, is_latest) in tables.topics.items():
-        if is_latest or name in deliberate or state_topic_of(topic.name) not in known:
+        if is_latest or name in explicit_names or state_topic_of(topic.name) not in known_topics:
             continue
         # A client that reads the topic may not have access to the checkpoint.
         with suppress(TopicAuthorizationFailedError, UnknownTopicOrPartitionError):

@@ -165,12 +165,12 @@ def for_binding(
     query: str,
     read: syntax.Reads,
     scans: list[NativeScan],
-    of_auto: list[NativeScan],
+    auto_format_scans: list[NativeScan],
     options: Mapping[str, Any],
 ) -> Iterator[str]:
     """Yield hints that may explain why DuckDB could not bind a column or function in a query on these scans.
 
-    `of_auto` contains the scans whose value format was detected by "auto". `options` are the read options.
+    `auto_format_scans` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
     names = [term for term, _ in _terms(duckdb, query, has_text_params=False) if isinstance(term, tuple)]
     unknown = _unknown_columns(read, scans)
@@ -179,17 +179,19 @@ def for_binding(
         yield _HEADER_COLUMNS
     has_unknown_field = len(unknown) > len(unknown_headers)
 
-    for scan in of_auto:
-        if scan.formats[1] == "text" and scan.has_json_lists():
+    for scan in auto_format_scans:
+        _, value_format = scan.formats
+        if value_format == "text" and scan.has_json_lists():
             option = 'value_format="json-list" (in a view, to a scan of the input)'
             yield f"Topic {scan.topic} {_JSON_LISTS}: pass {option}, and {_unnest_advice(scan)}"
-        elif reason := _WITHOUT_FIELDS.get(scan.formats[1]):
+        elif reason := _WITHOUT_FIELDS.get(value_format):
             yield f"Topic {scan.topic} {reason}"
     for scan in scans:
         fields = {name for name, content in scan.columns if content == "field"}
-        if scan.formats[1] == "json-list" and has_unknown_field:
+        _, value_format = scan.formats
+        if value_format == "json-list" and has_unknown_field:
             yield f"Topic {scan.topic} has a list of objects in its value column: {_unnest_advice(scan)}"
-        if scan.formats[1] == "json" and fields == {"schema", "payload"}:
+        if value_format == "json" and fields == {"schema", "payload"}:
             yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
         for column in unparsed_dates(scan, names):
             yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"

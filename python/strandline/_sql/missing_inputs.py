@@ -38,8 +38,8 @@ def _obstacle_for(client: Connected, name: Name, *, is_table: bool) -> Obstacle 
     if not is_view and not is_table:
         return None
 
-    known = client.topics()
-    if ".".join(name) in known or any(job_tables.jobs_of(name, known)):
+    known_topics = client.topics()
+    if ".".join(name) in known_topics or any(job_tables.jobs_of(name, known_topics)):
         return None
     # A service starts a table's readers before its writer.
     return Obstacle(f"table {'.'.join(name)}, whose job {job!r} does not exist: check the name, or run it")

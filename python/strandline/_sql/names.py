@@ -48,15 +48,15 @@ def resolve(
     connection: Any,
     client: Readable,
     read: syntax.Reads,
-    given: Mapping[str, Any],
-    known: Collection[str],
-    find: Callable[[Any, list[Name], Collection[str]], dict[Name, Found]],
+    keyword_tables: Mapping[str, Any],
+    known_topics: Collection[str],
+    find_job_tables: Callable[[Any, list[Name], Collection[str]], dict[Name, Found]],
 ) -> Tables:
     """Resolve the tables that a query reads. Keyword arguments take precedence, then topics, then job tables.
 
-    `known` lists the cluster's topics, and `find` is a lookup function from `job_tables`.
+    `known_topics` lists the cluster's topics, and `find_job_tables` is a lookup function from `job_tables`.
     """
-    tables: dict[Name, Any] = {(name.lower(),): table for name, table in given.items()}
+    tables: dict[Name, Any] = {(name.lower(),): table for name, table in keyword_tables.items()}
     topics: dict[Name, TopicTable] = {}
     unresolved = []
     for name in read.tables:
@@ -65,7 +65,7 @@ def resolve(
             topics[key] = TopicTable(table, is_latest=False)
         elif key in tables:
             continue
-        elif match := _topic(name, known):
+        elif match := _topic(name, known_topics):
             topic, is_latest = match
             if key in topics and topics[key].topic.name != topic:
                 raise ValueError(
@@ -76,14 +76,14 @@ def resolve(
         else:
             unresolved.append(name)
 
-    of_jobs = find(client, unresolved, known)
+    found_job_tables = find_job_tables(client, unresolved, known_topics)
     for name in unresolved:
         # Names that were only guessed from tokens may not be tables, so DuckDB reports those itself.
-        if read.is_exact and name not in of_jobs:
-            _check_exists(duckdb, connection, client, name, known)
+        if read.is_exact and name not in found_job_tables:
+            _check_exists(duckdb, connection, client, name, known_topics)
 
     frames = {name: table for name, table in tables.items() if not isinstance(table, Topic | DataDirTopic)}
-    return Tables(frames, topics, {lowered(name): found for name, found in of_jobs.items()})
+    return Tables(frames, topics, {lowered(name): found for name, found in found_job_tables.items()})
 
 
 def lowered(name: Name) -> Name:
@@ -102,25 +102,25 @@ def _topic(name: Name, known: Collection[str]) -> _TopicMatch | None:
     return _TopicMatch(matches[0], is_latest) if len(matches) == 1 else None
 
 
-def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known: Collection[str]) -> None:
+def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known_topics: Collection[str]) -> None:
     """Raise an error that suggests similar topics, unless DuckDB can resolve the table itself, such as a file."""
     try:
         connection.sql(f"FROM {quoted(*name)}")
     except (duckdb.CatalogException, duckdb.BinderException):
-        if (reason := why_missing(client, name, known)) is not None:
+        if (reason := why_missing(client, name, known_topics)) is not None:
             raise UnknownTopicOrPartitionError(reason) from None
 
         if len(name) == 2 and name[0].lower() == "views":
-            _check_permission(client, name, known)
+            _check_permission(client, name, known_topics)
             message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
             raise UnknownTopicOrPartitionError(message) from None
 
-        wanted = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
-        user_topics = [topic for topic in known if not topic.startswith("__")]
-        similar = _similar_topics(wanted, user_topics)
+        missing_topic = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
+        user_topics = [topic for topic in known_topics if not topic.startswith("__")]
+        similar = _similar_topics(missing_topic, user_topics)
         advice = _topic_advice(similar, user_topics)
-        _check_permission(client, name, known, f" ({advice})" if similar else "")
-        raise UnknownTopicOrPartitionError(f'topic "{wanted}" not found ({advice})') from None
+        _check_permission(client, name, known_topics, f" ({advice})" if similar else "")
+        raise UnknownTopicOrPartitionError(f'topic "{missing_topic}" not found ({advice})') from None
 
 
 def _similar_topics(wanted: str, topics: list[str]) -> list[str]:
@@ -143,7 +143,7 @@ def _topic_advice(similar: list[str], topics: list[str]) -> str:
     return f"the topics are {', '.join(listed)}{more}"
 
 
-def _check_permission(client: Readable, name: Name, known: Collection[str], advice: str = "") -> None:
+def _check_permission(client: Readable, name: Name, known_topics: Collection[str], advice: str = "") -> None:
     """Raise if the cluster hides a topic that this name may refer to. A broker lists only the permitted topics."""
     if isinstance(client, DataDir):
         return
@@ -157,7 +157,7 @@ def _check_permission(client: Readable, name: Name, known: Collection[str], advi
         candidates = [".".join(name), state_topic_of(name[0])] if prefix else [name[0]]
 
     for topic in candidates:
-        if topic in known:
+        if topic in known_topics:
             continue
         try:
             client.admin().describe_topics([topic])

@@ -48,7 +48,7 @@ def sql(
     limit: int | None = None,
 ) -> Any:
     """Return a query's relation. `keywords` holds options and tables. The caller reads at most `limit` rows."""
-    options, given = options_and_tables(keywords or {})
+    options, keyword_tables = options_and_tables(keywords or {})
     params = options.pop("params", None)
     # In older DuckDB versions, a relation does not keep its connection open.
     duckdb = needs("duckdb", "sql", refuses_older=True)
@@ -58,27 +58,29 @@ def sql(
 
     if _shows_tables(read):
         query = _with_listing(duckdb, query)
-        given = {**given, _LISTING: _listing({*client.topics(), *given})}
+        keyword_tables = {**keyword_tables, _LISTING: _listing({*client.topics(), *keyword_tables})}
 
-    known = client.topics(internal=True)
-    resolved = names.resolve(duckdb, connection, client, read, given, known, job_tables.find_when_ready)
+    known_topics = client.topics(internal=True)
+    resolved = names.resolve(duckdb, connection, client, read, keyword_tables, known_topics, job_tables.find_when_ready)
     if resolved.job_tables and end is not None:
         name = ".".join(next(iter(resolved.job_tables)))
         raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
 
-    stale.warn(client, resolved.job_tables, known)
-    changelogs.warn(client, resolved, given, known)
+    stale.warn(client, resolved.job_tables, known_topics)
+    changelogs.warn(client, resolved, keyword_tables, known_topics)
     with Display():
         topics = resolved.topics
         tables = resolved.keyword_tables | _scans(topics, start, end, options)
-        referenced = syntax.column_names(duckdb, query, read)
+        referenced_columns = syntax.column_names(duckdb, query, read)
         for key, table in tables.items():
             if isinstance(table, Scan):
                 is_topic = key in topics
                 headers = (
-                    referenced if is_topic else query_columns.headers_of_given_scan(key, resolved, read, referenced)
+                    referenced_columns
+                    if is_topic
+                    else query_columns.headers_of_given_scan(key, resolved, read, referenced_columns)
                 )
-                tables[key] = _with_query_columns(table, referenced, headers)
+                tables[key] = _with_query_columns(table, referenced_columns, headers)
         for key, job_table in resolved.job_tables.items():
             tables[key] = job_tables.relation(connection, client, job_table, read.columns)
 
@@ -90,13 +92,14 @@ def sql(
         # First try with only the columns and offsets that the query needs.
         if read.columns is not None or narrowed != scans:
             with suppress(duckdb.BinderException):
-                needed = {name: Scan(scan) for name, scan in narrowed.items()}
-                return _relation(connection, query, tables | needed, read.columns, referenced, params)
+                narrowed_tables = {name: Scan(scan) for name, scan in narrowed.items()}
+                return _relation(connection, query, tables | narrowed_tables, read.columns, referenced_columns, params)
 
         try:
             # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
             # name suggests a match.
-            return _relation(connection, query, tables, None, referenced, params)
+            all_columns = None
+            return _relation(connection, query, tables, all_columns, referenced_columns, params)
         except duckdb.BinderException as error:
             auto_scans = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
             advice = dict.fromkeys(hints.for_binding(duckdb, query, read, list(scans.values()), auto_scans, options))
@@ -105,7 +108,7 @@ def sql(
             raise
         except duckdb.CatalogException as error:
             if not read.is_exact:
-                names.check_reported_table(client, read.tables, known, error)
+                names.check_reported_table(client, read.tables, known_topics, error)
             raise
 
 

@@ -33,7 +33,7 @@ def carrier_cast(column: str, sql_type: Any) -> str:
 def carrier_of(column: str, sql_type: Any, as_text: tuple[str, ...] = ()) -> str:
     """Return the carrier of a type, as SQL. Intervals, UUIDs, other rare types and those in `as_text` become text.
 
-    The carrier is the type in which values are passed through Arrow and stored.
+    A carrier is a DuckDB type that Arrow and JSON represent exactly, and that can be cast back to the original type.
     """
     if sql_type.id in _SELF_CARRIERS and sql_type.id not in as_text:
         return str(sql_type)

@@ -101,22 +101,22 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
     return Reads([*names], read_columns, is_exact=True, trees=tuple(statements))
 
 
-def tables(node: Any, defined: frozenset[str]) -> Iterator[Name]:
+def tables(node: Any, cte_names: frozenset[str]) -> Iterator[Name]:
     """Yield the names of the tables that a syntax tree reads, excluding common table expressions."""
     if isinstance(node, list):
         for child in node:
-            yield from tables(child, defined)
+            yield from tables(child, cte_names)
     elif isinstance(node, dict):
         if node.get("type") == "RECURSIVE_CTE_NODE":
-            defined |= {node["cte_name"].lower()}
+            cte_names |= {node["cte_name"].lower()}
         for entry in (node.get("cte_map") or {}).get("map", ()):
-            yield from tables(entry["value"], defined)
-            defined |= {entry["key"].lower()}
+            yield from tables(entry["value"], cte_names)
+            cte_names |= {entry["key"].lower()}
         if node.get("type") == "BASE_TABLE":
             name = table_name(node)
-            if len(name) > 1 or name[0].lower() not in defined:
+            if len(name) > 1 or name[0].lower() not in cte_names:
                 yield name
-        yield from tables([child for key, child in node.items() if key != "cte_map"], defined)
+        yield from tables([child for key, child in node.items() if key != "cte_map"], cte_names)
 
 
 def _names(duckdb: Any, query: str) -> Iterator[Name]:
@@ -130,6 +130,7 @@ def _names(duckdb: Any, query: str) -> Iterator[Name]:
             names.append((token.text,))
         follows_dot = token.text == "." and bool(names)
 
+    # Pair each name with the word before it. In CREATE TABLE IF NOT EXISTS, that word is "exists".
     pairs = [(previous[-1].lower(), name) for previous, name in pairwise(names)]
     created = {name[-1].lower() for previous, name in pairs if previous in ("table", "view", "exists")}
     for previous, name in pairs:

@@ -39,24 +39,24 @@ def is_table(client: Connected, source: str) -> bool:
 
     Raises `UnknownTopicOrPartitionError` if it is neither.
     """
-    unavailable: errors.KafkaError | None = None
+    lookup_error: errors.KafkaError | None = None
     try:
         if topics.exists(client, source):
             return False
     except (errors.TopicAuthorizationFailedError, errors.InvalidTopicError) as error:
-        unavailable = error
+        lookup_error = error
 
     name = parse(source)
     problem = f"topic {source} does not exist"
     if len(name) > 1:
-        known = client.topics(internal=True)
-        topic = job_tables.topic_behind(client, name, known)
+        known_topics = client.topics(internal=True)
+        topic = job_tables.topic_behind(client, name, known_topics)
         # `CAPTURE.SCHEMA.TABLE` always means the topic, even before the capture has created it.
         if topic is not None and topic != source:
             return True
         problem += ", and no view or capture has written a table with that name: check the name, or run that job first"
-        problem = job_tables.why_missing(client, name, known) or problem
-    raise unavailable or errors.UnknownTopicOrPartitionError(problem)
+        problem = job_tables.why_missing(client, name, known_topics) or problem
+    raise lookup_error or errors.UnknownTopicOrPartitionError(problem)
 
 
 def table_name_for(client: Connected, topic: str) -> str | None:

@@ -170,12 +170,12 @@ class TableVersion:
         upserts = latest.at_checkpoint(records)
         reader = latest.shaped(topic, records, columns=["key"], tombstones="deleted")._native.batches(views=False)
         tombstones: set[bytes] = set()
-        count = 0
+        record_count = 0
         for batch in map(pa.record_batch, reader):
-            count += batch.num_rows
+            record_count += batch.num_rows
             tombstones.update(pc.drop_null(batch["key"].filter(batch["deleted"])).to_pylist())
         # Gaps mean that compaction may have removed tombstones. Without a key, changes cannot be applied row by row.
-        if reader.has_gaps or (count and not self.key):
+        if reader.has_gaps or (record_count and not self.key):
             return None
 
         # A key that was deleted and then written again is an upsert.
@@ -183,9 +183,9 @@ class TableVersion:
             for batch in latest.shaped(topic, upserts, columns=["key"]).to_batches():
                 tombstones.difference_update(batch["key"].to_pylist())
         if not tombstones:
-            return Changes(upserts, None, count)
+            return Changes(upserts, None, record_count)
         deleted_keys = self._key_texts(tombstones)
-        return None if deleted_keys is None else Changes(upserts, deleted_keys, count)
+        return None if deleted_keys is None else Changes(upserts, deleted_keys, record_count)
 
     def _key_texts(self, keys: set[bytes]) -> pa.Table | None:
         """Split record keys into columns. Returns `None` for a nested key, or one from an intermediate schema."""

@@ -42,24 +42,24 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
     Returns `None` if no capture writes the topic, or the client may not read its state.
     """
     capture = topic.partition(".")[0]
-    states = client.topic(state_topic_of(capture))
+    state_topic = client.topic(state_topic_of(capture))
     # A capture's topics are named `CAPTURE.SCHEMA.TABLE`, so a name without a dot is not one of them.
     if capture == topic:
         return None
 
     try:
         # Commit markers reach the topics one at a time, so the state topic's marker may arrive last.
-        has_markers = topics.await_markers(states, topics.ends(states), pause, monotonic() + MARKER_TIMEOUT)
+        has_markers = topics.await_markers(state_topic, topics.ends(state_topic), pause, monotonic() + MARKER_TIMEOUT)
         if not has_markers:
             return None
-        state = last_record(states)
+        state = last_record(state_topic)
     except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):
         return None
 
     if not isinstance(state, dict) or state.get("format") != FORMAT.written:
         return None
-    for title, saved in state.get("tables", {}).items():
+    for table_name, saved in state.get("tables", {}).items():
         columns = [column.name for column in columns_of(saved["shape"], "kept")]
-        if columns and topic_of(capture, title) == topic:
-            return Upstream(title, columns, saved["reading"])
+        if columns and topic_of(capture, table_name) == topic:
+            return Upstream(table_name, columns, saved["reading"])
     return None

@@ -56,9 +56,9 @@ class DeadLetters:
             )
 
         *larger, smallest = _records_largest_first(message, group_id, deliveries, reason)
-        for letter in larger:
+        for record in larger:
             try:
-                return await self._send_keyed(letter, origin)
+                return await self._send_keyed(record, origin)
             except (MessageTooLargeError, RecordListTooLargeError) as error:
                 LOG.warning("the dead-letter record of %s is too large, so part of it is omitted: %s", origin, error)
         return await self._send(smallest)
@@ -73,10 +73,10 @@ class DeadLetters:
             headers = [*letter["headers"], (PREFIX + "keyless", b"true")]
             await self._send({**letter, "key": origin, "headers": headers})
 
-    async def _send(self, letter: dict[str, Any]) -> None:
+    async def _send(self, record: dict[str, Any]) -> None:
         while True:
             try:
-                delivery = self._producer.send(self._topic, **letter)
+                delivery = self._producer.send(self._topic, **record)
                 if self._is_async:
                     await delivery
                 else:

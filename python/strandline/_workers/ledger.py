@@ -134,23 +134,23 @@ class Ledger:
         """Drain the inbox, and return the messages that are not already done."""
         admitted: list[Message] = []
         index = 0
-        for name, first, end, size, epoch in _offset_ranges(self.inbox):
-            progress = self._partitions[name]
+        for partition, first, end, size, epoch in _offset_ranges(self.inbox):
+            progress = self._partitions[partition]
             messages = self.inbox[index : index + end - first]
             index += end - first
             if first < progress.next_offset:
                 # The consumer has rewound to reprocess these messages.
                 progress.inherited_done_ranges.clear()
 
-            admitted_ranges = [(name, first, end, size, epoch)]
+            admitted_ranges = [(partition, first, end, size, epoch)]
             if progress.inherited_done_ranges:
                 # The committed metadata lists messages that the partition's previous owner has finished. Skip those.
                 messages = progress.without_inherited(messages)
                 admitted_ranges = _offset_ranges(messages)
             with self._lock:
-                for _, opened_first, opened_end, opened_size, _ in admitted_ranges:
-                    progress.open_offsets.add(opened_first, opened_end)
-                    progress.open_bytes += opened_size
+                for _, range_first, range_end, range_bytes, _ in admitted_ranges:
+                    progress.open_offsets.add(range_first, range_end)
+                    progress.open_bytes += range_bytes
             progress.advance(end, epoch)
             admitted += messages
 

@@ -233,8 +233,8 @@ class Pool(Generic[M]):
         acknowledged = [message for message in messages if self.outcomes.is_decided(message)]
         if len(acknowledged) == len(messages):
             LOG.warning("%s was acknowledged by its handler, which then raised: %r", location, error, exc_info=error)
+            # Without batching, the message continues to `give_up` below, which respects the handler's decision.
             if self._is_batched:
-                # A single message still goes to `give_up` below.
                 await self._finish_messages(messages, task)
                 return True
         else:

@@ -124,8 +124,8 @@ class Processor(Runner[Message]):
                 await self._wait_and_keep_alive(pool.has_room)
             elif await self._poll():
                 if pool.is_idle():
-                    # All partitions are at their end. Finish the remaining messages, and then poll again to confirm it.
                     return
+                # All partitions are at their end. Finish the remaining messages, and then poll again to confirm it.
                 pool.flush()
                 await self._wait_and_keep_alive(pool.is_idle)
             await self._admit_inbox()
@@ -246,15 +246,15 @@ class Processor(Runner[Message]):
             await self._run_callback(callback, partitions)
             return
 
-        names = set(partitions)
-        self._prune_overdue(names)
-        running = self.pool.drop(lambda message: (message.topic, message.partition) in names)
-        overdue = await self._wait_for_revoked(running)
+        removed_partitions = set(partitions)
+        self._prune_overdue(removed_partitions)
+        running_tasks = self.pool.drop(lambda message: (message.topic, message.partition) in removed_partitions)
+        overdue_tasks = await self._wait_for_revoked(running_tasks)
 
         # The consumer keeps these partitions until its next poll, and would commit their positions if closed before
         # then.
         positions = self.ledger.positions()
-        self.consumer._rewind({name: offset for name, offset in positions.items() if name in names})
+        self.consumer._rewind({name: offset for name, offset in positions.items() if name in removed_partitions})
         try:
             if change == "revoked" and (error := await self._commit()):
                 LOG.warning(
@@ -263,13 +263,13 @@ class Processor(Runner[Message]):
             await self._run_callback(callback, partitions)
         finally:
             # These handlers are still running, although the rebalance has continued without them.
-            for task in overdue:
+            for task in overdue_tasks:
                 self.overdue.add(task)
-            self.ledger.forget(names)
-            for name in names:
+            self.ledger.forget(removed_partitions)
+            for name in removed_partitions:
                 self.initial_offsets.pop(name, None)
             self.committed_offsets = {
-                name: offset for name, offset in self.committed_offsets.items() if name not in names
+                name: offset for name, offset in self.committed_offsets.items() if name not in removed_partitions
             }
 
     async def _wait_for_revoked(self, tasks: list[Task[Message]]) -> list[Task[Message]]:
@@ -441,17 +441,23 @@ class Processor(Runner[Message]):
     async def _commit_quiet_partitions(self) -> errors.KafkaError | None:
         """Commit the position of each partition that has no commit and no message, so that a restart skips nothing."""
         consumer = self.consumer
-        result = self.pool.result
-        quiet = [name for name in consumer.assignment() if name not in self.ledger and name not in self.initial_offsets]
+        await_request = self.pool.result
+        partitions_without_messages = [
+            name for name in consumer.assignment() if name not in self.ledger and name not in self.initial_offsets
+        ]
         # Lag is known only after a partition's first fetch. Before that, querying its position would block.
-        quiet = [name for name in quiet if consumer.lag(name) is not None]
-        if self.group_id is None or self.ledger.inbox or not quiet:
+        partitions_without_messages = [name for name in partitions_without_messages if consumer.lag(name) is not None]
+        if self.group_id is None or self.ledger.inbox or not partitions_without_messages:
             return None
 
         try:
-            committed = await result(consumer.committed(quiet))
-            if offsets := {name: await result(consumer.position(name)) for name in quiet if name not in committed}:
-                await result(consumer.commit(offsets))
+            committed = await await_request(consumer.committed(partitions_without_messages))
+            if offsets := {
+                name: await await_request(consumer.position(name))
+                for name in partitions_without_messages
+                if name not in committed
+            }:
+                await await_request(consumer.commit(offsets))
         except errors.KafkaError as error:
             if not error.retriable and not isinstance(error, REBALANCING):
                 raise
@@ -502,23 +508,25 @@ class Processor(Runner[Message]):
             return False
 
         # A transaction is atomic, so any one of its messages shows whether all are committed.
-        samples = {TopicPartition(message.topic, message.partition): message for message in messages}
-        names = [name for name in samples if self.transaction_messages.get(name) is messages]
+        sample_by_partition = {TopicPartition(message.topic, message.partition): message for message in messages}
+        partitions = [name for name in sample_by_partition if self.transaction_messages.get(name) is messages]
         # After a seek, the committed offsets may come from an earlier pass.
-        names = [name for name in names if name in self.sent_offsets and name not in self.ledger.sought_partitions]
-        if not names:
+        partitions = [
+            name for name in partitions if name in self.sent_offsets and name not in self.ledger.sought_partitions
+        ]
+        if not partitions:
             return False
 
         try:
-            committed = await self.pool.result(self.consumer.committed(names))
+            committed = await self.pool.result(self.consumer.committed(partitions))
         except errors.KafkaError as error:
             LOG.warning("could not check whether a transaction committed a message, so it is retried: %s", error)
             return False
 
         # The group's commit must be the one that the handler sent, and must mark the message as done.
         return any(
-            known[:2] == self.sent_offsets[name][:2] and covers(known, samples[name].offset)
-            for name, known in committed.items()
+            group_commit[:2] == self.sent_offsets[name][:2] and covers(group_commit, sample_by_partition[name].offset)
+            for name, group_commit in committed.items()
         )
 
     def finish(self, messages: list[Message]) -> list[Message]:

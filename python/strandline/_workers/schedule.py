@@ -219,13 +219,13 @@ class Schedule(Generic[M]):
             self._retry_count += 1
             heapq.heappush(self.retries, Retry(due, self._retry_count, retried))
 
-    def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
+    def drop(self, should_drop: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
-        self._incoming = self._drop_waiting(self._incoming[self._incoming_start :], which)
+        self._incoming = self._drop_waiting(self._incoming[self._incoming_start :], should_drop)
         self._incoming_start = 0
 
         for key, blocked in list(self._blocked_by_key.items()):
-            self._blocked_by_key[key] = deque(self._drop_waiting(blocked, which))
+            self._blocked_by_key[key] = deque(self._drop_waiting(blocked, should_drop))
             if not self._blocked_by_key[key]:
                 del self._blocked_by_key[key]
         # A released key waits only for a worker. If it has no blocked messages left, it is free.
@@ -235,7 +235,7 @@ class Schedule(Generic[M]):
         self._busy_keys.difference_update(key for key in self._next_batch.keys if key not in self._blocked_by_key)
 
         for task in [self._next_batch, *(retry.task for retry in self.retries)]:
-            self.waiting_bytes -= self._remove_messages(task, which)
+            self.waiting_bytes -= self._remove_messages(task, should_drop)
         self.retries = [retry for retry in self.retries if retry.task.messages]
         heapq.heapify(self.retries)
         if not self._next_batch.messages:
@@ -243,7 +243,7 @@ class Schedule(Generic[M]):
 
         affected = []
         for task in self.running:
-            if dropped := frozenset(filter(which, task.messages)) - task.dropped:
+            if dropped := frozenset(filter(should_drop, task.messages)) - task.dropped:
                 task.dropped |= dropped
                 affected.append(task)
         return affected

@@ -32,7 +32,7 @@ from strandline.explore import _comparison as comparison, _offsets as offsets
 from strandline.explore._explorer import Explorer, Options
 from strandline.explore._launcher import Launcher
 from strandline.explore._report import ExplorationError, Finding, Report, Result
-from strandline.explore._rules import Habits, Rules, early_ends
+from strandline.explore._rules import BaselineProfile, Rules, early_ends
 from strandline.explore._run import Run
 from strandline.explore._schedule import AT_LINES, KINDS, parse
 from strandline.explore._trial import TICK, Trial
@@ -164,17 +164,17 @@ def explore(
     # `KINDS` is in search order, whatever the order of the argument.
     selected_kinds = [kind for kind in KINDS if kind in kinds]
     options = Options(
-        outcome,
-        reset,
-        expect,
-        fixed_schedule,
-        faults,
-        selected_kinds,
-        max_runs,
-        repeats,
-        workers,
-        find_all,
-        allow_stuck,
+        outcome=outcome,
+        reset=reset,
+        expect=expect,
+        schedule=fixed_schedule,
+        faults=faults,
+        kinds=selected_kinds,
+        max_runs=max_runs,
+        repeats=repeats,
+        workers=workers,
+        find_all=find_all,
+        allow_stuck=allow_stuck,
     )
 
     with ExitStack() as stack:
@@ -287,7 +287,7 @@ def replay(
         read_topics: set[str] = set()
         for name, launcher in launchers.items():
             launcher.wait_ready()
-            with closing(Trial(forks[name], launcher, directory / name, rules, Habits())) as trial:
+            with closing(Trial(forks[name], launcher, directory / name, rules, BaselineProfile())) as trial:
                 if reset is not None:
                     reset(trial.run)
                 for _ in trial.play(schedule=()):

@@ -53,7 +53,7 @@ def _record_labels(value: Any) -> list[str]:
     return [] if error or not isinstance(offset, int) else [f"{topic}[{partition}] offset {offset}"]
 
 
-def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
+def _reporting_poll(poll: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a consumer's blocking or asyncio poll method, so that it reports the returned records to the tracer."""
 
     async def later(tracer: Tracer, consumer: object, result: Awaitable[object], inbox: object) -> object:
@@ -86,7 +86,7 @@ def _watched(poll: Callable[..., Any]) -> Callable[..., Any]:
 
 def _watch(consumer_class: type, *names: str) -> None:
     for name in names:
-        setattr(consumer_class, name, _watched(getattr(consumer_class, name)))
+        setattr(consumer_class, name, _reporting_poll(getattr(consumer_class, name)))
 
 
 def _wrap_keyword_consumer(consumer_class: Any, *polls: str) -> None:

@@ -58,7 +58,7 @@ def differences(
     # ordered.
     input_messages = [message for topic in inputs for message in committed(recorded.bootstrap_servers, topic)]
     has_several_inputs = len({(message.topic, message.partition) for message in input_messages}) > 1
-    ordered = (
+    ordered_keys = (
         {message.key for message in input_messages} - _multi_partition_keys(input_messages)
         if has_several_inputs
         else None
@@ -70,8 +70,8 @@ def differences(
             continue
         new_messages = committed(new.bootstrap_servers, topic)
         old_messages = committed(old.bootstrap_servers, topic)
-        ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
-        if matched := pairs(new_messages, old_messages, ignore, ends, ordered):
+        recorded_ends = recorded.topic(topic).latest_offsets() if topic in recorded.admin().list_topics() else []
+        if matched := pairs(new_messages, old_messages, ignore, recorded_ends, ordered_keys):
             keys = [uuid4().bytes for _ in matched]
             _rewrite(new, topic, new_messages, dict(zip(matched.keys(), keys, strict=True)))
             _rewrite(old, topic, old_messages, dict(zip(matched.values(), keys, strict=True)))
@@ -100,22 +100,22 @@ def pairs(
         record.key for record in ours if record.partition < len(ends) and record.offset < ends[record.partition]
     }
 
-    unordered = (
+    unordered_keys = (
         _multi_partition_keys(ours_written)
         | _multi_partition_keys(theirs_written)
         | (_multi_partition_keys(ours_written + theirs_written) & earlier_keys)
     )
     if ordered is not None:
-        unordered |= {record.key for record in ours_written if record.key not in ordered}
+        unordered_keys |= {record.key for record in ours_written if record.key not in ordered}
 
     unpaired: dict[Hashable, deque[int]] = defaultdict(deque)
     for index, message in enumerate(theirs):
-        if message.key in unordered:
+        if message.key in unordered_keys:
             unpaired[_content(message, ignore)].append(index)
 
     matched = {}
     for index, message in enumerate(ours):
-        if message.key in unordered and (equal := unpaired.get(_content(message, ignore))):
+        if message.key in unordered_keys and (equal := unpaired.get(_content(message, ignore))):
             matched[index] = equal.popleft()
     return matched
 

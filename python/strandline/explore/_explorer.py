@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline._base.clock import monotonic
 from strandline.explore import _search as search, _verdicts as verdicts
 from strandline.explore._report import ExplorationError, Finding, Report, Result, hint, some
-from strandline.explore._rules import Habits, Rules, early_ends
+from strandline.explore._rules import BaselineProfile, Rules, early_ends
 from strandline.explore._schedule import AT_LINES, KINDS, Line, name_of
 from strandline.explore._trial import TICK, Trial
 
@@ -63,7 +63,7 @@ class Written(NamedTuple):
         return f"the record {self.value!r}{key} in {self.topic}"
 
 
-class _Played(NamedTuple):
+class _FinishedRun(NamedTuple):
     trial: Trial
     work: list[object]
     result: Result
@@ -80,7 +80,7 @@ class Explorer:
         self._rules = rules
         self._options = options
 
-        self._habits = Habits()
+        self._profile = BaselineProfile()
         # Closing a cluster in the test's thread would delay the other runs.
         self._close_executor = ThreadPoolExecutor(options.workers, "strandline-explore")
 
@@ -105,7 +105,7 @@ class Explorer:
         self._report.seconds = monotonic() - started_at
         return self._report
 
-    def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_Played]:
+    def _run_schedules(self, schedules: Sequence[Schedule], *, until_failure: bool = False) -> list[_FinishedRun]:
         """Run schedules concurrently, and return the finished runs in schedule order.
 
         With `until_failure`, no run starts after the first failure. Each run is a generator that advances once per
@@ -113,8 +113,8 @@ class Explorer:
         """
         waiting = list(enumerate(schedules))
         deadline = math.inf
-        running: dict[int, Iterator[_Played | None]] = {}
-        finished: dict[int, _Played] = {}
+        running: dict[int, Iterator[_FinishedRun | None]] = {}
+        finished: dict[int, _FinishedRun] = {}
 
         with ExitStack() as stack:
             while (waiting or running) and (tick_start := monotonic()) < deadline:
@@ -143,7 +143,7 @@ class Explorer:
         ):
             cluster = self._seeded_cluster.fork()
             stack.callback(self._close_executor.submit, cluster.close)
-            trial = Trial(cluster, self._launcher, Path(directory), self._rules, self._habits)
+            trial = Trial(cluster, self._launcher, Path(directory), self._rules, self._profile)
             stack.callback(trial.close)
             if self._options.reset is not None:
                 trial.run_callback(self._options.reset)
@@ -156,7 +156,7 @@ class Explorer:
                 return self._collect_work(trial)
         return []
 
-    def _run_schedule(self, schedule: Schedule) -> Generator[_Played | None, None, None]:
+    def _run_schedule(self, schedule: Schedule) -> Generator[_FinishedRun | None, None, None]:
         """Yield `None` for each tick of a run, and then its result."""
         with self._new_trial() as trial:
             yield from trial.play(schedule)
@@ -178,7 +178,7 @@ class Explorer:
         verdict = verdicts.verdict_of(
             self._expected_work, work, is_stuck=bool(trial.stuck_reason), is_reached=not trial.pending_faults
         )
-        yield _Played(
+        yield _FinishedRun(
             trial, work, Result(name_of(schedule), verdict, lost, duplicated, trial.story(), trial.stuck_reason)
         )
 
@@ -221,7 +221,7 @@ class Explorer:
     def _run_baseline(self) -> search.Points:
         """Run the program without faults to learn its baseline outcome, its pace and its crash points."""
         initial_work = self._work_at_start()
-        baseline: list[_Played] = []
+        baseline: list[_FinishedRun] = []
         # The first run keeps the program's own timers, and measures how long the program pauses while working.
         for run_count in (1, 2):
             started_at = monotonic()
@@ -233,7 +233,7 @@ class Explorer:
                 raise ExplorationError(f"the program does not finish even without faults: {stuck[0]}")
             points = search.common([trial.points() for trial in trials], self._lines_by_event["idle"])
             # A line is steady if it executes equally often in every run, which a single run cannot show.
-            self._habits = Habits(trials, points.steady if run_count == 2 else ())
+            self._profile = BaselineProfile(trials, points.steady if run_count == 2 else ())
 
         self._expected_work = baseline[0].work
         for played in baseline[1:]:
@@ -303,50 +303,54 @@ class Explorer:
         """Test schedules in order until the search ends, and return the runs that passed with all faults injected."""
         options = self._options
         report = self._report
-        allowed = schedules[: options.max_runs - len(report.results)]
-        tried: dict[Schedule, _Played] = {}
+        schedules_within_limit = schedules[: options.max_runs - len(report.results)]
+        runs_by_schedule: dict[Schedule, _FinishedRun] = {}
         # A failure interrupts the batch of runs. If repeating it does not confirm it, the search resumes.
         while options.find_all or not report.findings:
-            waiting = [schedule for schedule in allowed if schedule not in tried]
+            waiting = [schedule for schedule in schedules_within_limit if schedule not in runs_by_schedule]
             if not waiting:
                 break
             ended = self._run_schedules(waiting, until_failure=not options.find_all)
-            tried |= {played.trial.schedule: played for played in ended}
+            runs_by_schedule |= {played.trial.schedule: played for played in ended}
             self._confirm_failures([played for played in ended if self._is_failure(played.result)])
 
-        report.results += [played.result for played in tried.values()]
-        if skipped := sum(schedule not in tried for schedule in schedules):
-            is_found = report.findings and not options.find_all
-            reason = "the search ends at its first finding" if is_found else f"max_runs is {options.max_runs}"
+        report.results += [played.result for played in runs_by_schedule.values()]
+        if skipped := sum(schedule not in runs_by_schedule for schedule in schedules):
+            has_stopped_at_finding = report.findings and not options.find_all
+            reason = (
+                "the search ends at its first finding" if has_stopped_at_finding else f"max_runs is {options.max_runs}"
+            )
             report.not_tried.append(f"{skipped} of {len(schedules)} {description}, because {reason}")
             are_single_faults = len(schedules[0]) == 1
-            if not is_found and are_single_faults:
+            if not has_stopped_at_finding and are_single_faults:
                 report.warnings.append(f"max_runs={options.max_runs} skips {skipped} single faults")
         return [
-            trial for trial, _, result in tried.values() if not trial.pending_faults and not self._is_failure(result)
+            trial
+            for trial, _, result in runs_by_schedule.values()
+            if not trial.pending_faults and not self._is_failure(result)
         ]
 
-    def _confirm_failures(self, suspects: list[_Played]) -> None:
+    def _confirm_failures(self, failed_runs: list[_FinishedRun]) -> None:
         """Repeat failed runs to confirm them.
 
         Without `find_all`, report only the first that fails every time, or else the most reproducible one.
         """
-        found = []
+        confirmed = []
         # Check lost or duplicated work before stuck runs, each of which takes a full timeout to repeat.
-        for trial, _, result in sorted(suspects, key=lambda played: bool(played.trial.stuck_reason)):
+        for trial, _, result in sorted(failed_runs, key=lambda played: bool(played.trial.stuck_reason)):
             finding = self._build_finding(trial.schedule, result, self._run_repeatedly(trial.schedule))
             # `failed` counts the repeats that failed. An unconfirmed or allowed failure is reported only as a doubt.
             if not finding.failed or self._is_allowed(finding):
                 self._report.doubts.append(finding)
                 continue
-            found.append(finding)
+            confirmed.append(finding)
             if finding.failed == finding.repeats and not self._options.find_all:
                 break
 
         if self._options.find_all:
-            self._report.findings += found
-        elif found:
-            self._report.findings.append(max(found, key=lambda candidate: candidate.failed))
+            self._report.findings += confirmed
+        elif confirmed:
+            self._report.findings.append(max(confirmed, key=lambda candidate: candidate.failed))
 
     def _repeat_given_schedule(self, schedule: Schedule) -> None:
         """Run the schedule from `schedule=` repeatedly, and report its first failure, or else its first result."""

@@ -170,11 +170,11 @@ class Launcher:
 class Instance:
     """A single process that runs the program, from launch to exit."""
 
-    def __init__(self, launcher: Launcher, launch: LaunchRequest, since: int) -> None:
-        """Start the process. `since` is the last request made before it started."""
+    def __init__(self, launcher: Launcher, launch: LaunchRequest, started_after_request: int) -> None:
+        """Start the process. `started_after_request` is the last request made before it started."""
         self._launcher = launcher
         self.launch = launch
-        self.started_after_request = since
+        self.started_after_request = started_after_request
         for name in ("events", "output", "stack", "work"):
             launch.file(name).touch()
 

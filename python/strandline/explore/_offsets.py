@@ -25,7 +25,7 @@ class Position(NamedTuple):
 
 def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
     """Return the positions of the program's groups, ignoring offsets in open transactions."""
-    found = []
+    group_positions = []
     for group_id, is_queue in sorted({(source.group_id, source.is_queue) for source in inputs}):
         partitions = sorted(
             TopicPartition(source.topic, source.partition) for source in inputs if source.group_id == group_id
@@ -50,8 +50,8 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
         for name in partitions:
             # Only a queue (share group) has a lag here. A lag of zero overrides the count from its start offset.
             remaining = 0 if lags.get(name) == 0 else counts.get(name, 0)
-            found.append(Position(name, offsets[name], remaining))
-    return found
+            group_positions.append(Position(name, offsets[name], remaining))
+    return group_positions
 
 
 def filled_topics(cluster: Cluster) -> frozenset[str]:

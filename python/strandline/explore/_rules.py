@@ -32,7 +32,7 @@ class Rules:
     """The topics that contain input. The report warns if the program does not read one of them."""
 
 
-class Habits:
+class BaselineProfile:
     """The program's behavior, as observed in the fault-free runs."""
 
     def __init__(self, baseline: Sequence[Trial] = (), steady: Collection[tuple[str, int]] = ()) -> None:

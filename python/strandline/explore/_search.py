@@ -60,9 +60,9 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     a record qualify.
     """
     lines = [[point for point in run if isinstance(point, Line) and not point.has_record] for run in runs]
-    shared = set(runs[0]).intersection(*runs)
+    shared_points = set(runs[0]).intersection(*runs)
     # The lines that execute while a record is being processed.
-    working = {(point.file, point.line) for point in shared if isinstance(point, Line) and point.has_record}
+    working = {(point.file, point.line) for point in shared_points if isinstance(point, Line) and point.has_record}
 
     # `number` counts a line's executions, so sorting leaves each line with its total. Counting stops at `MAX_HITS`.
     hit_counts = [{(point.file, point.line): point.number for point in sorted(run)} for run in lines]
@@ -73,16 +73,16 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
         if len({run.get(line) for run in hit_counts}) == 1 and hit_counts[0][line] < MAX_HITS
     ).difference(idle)
 
-    files = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
-    varying = [f"{files[file]}:{line}" for file, line in known_lines if (file, line) not in steady | working]
+    short_file_names = short_names({point.file for run in runs for point in run if isinstance(point, Line)})
+    varying = [f"{short_file_names[file]}:{line}" for file, line in known_lines if (file, line) not in steady | working]
 
     # A commit seen in only some runs is still a crash point, because committing a later offset also triggers it.
     seen_points = dict.fromkeys(chain.from_iterable(runs))
-    varying += [str(point) for point in seen_points if isinstance(point, Nth) and point not in shared]
-    points = [point for point in seen_points if point in shared or isinstance(point, Commit)]
+    varying += [str(point) for point in seen_points if isinstance(point, Nth) and point not in shared_points]
+    points = [point for point in seen_points if point in shared_points or isinstance(point, Commit)]
 
-    working_lines = frozenset((files[file], line) for file, line in working)
-    return Points(named(points, files, steady), files, steady, working_lines, varying)
+    working_lines = frozenset((short_file_names[file], line) for file, line in working)
+    return Points(named(points, short_file_names, steady), short_file_names, steady, working_lines, varying)
 
 
 def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:

@@ -66,7 +66,7 @@ def serve() -> None:
     # The pipe arrives as stdin. Move it to another descriptor, so that the program cannot read from it.
     pipe = Connection(os.dup(0))
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    parent, sys.path[:], modules, pickled, traced = pipe.recv()
+    parent_pid, sys.path[:], modules, pickled, traced_paths = pipe.recv()
 
     clients.install()
     for name, file in modules:
@@ -75,42 +75,42 @@ def serve() -> None:
 
     # Otherwise each instance's garbage collector would trigger copy-on-write of all the server's pages.
     gc.freeze()
-    server = os.getpid()
+    server_pid = os.getpid()
     with pipe:
         # Tell the test's process that the program has loaded.
         pipe.send(True)
-        launch = _fork_on_requests(pipe, parent)
+        launch = _fork_on_requests(pipe, parent_pid)
 
     if launch is not None:
         # The instance exits like any Python program: threads are joined and exit handlers run.
-        _run_instance(program, launch, traced, server)
+        _run_instance(program, launch, traced_paths, server_pid)
 
 
-def _fork_on_requests(pipe: Connection, parent: int) -> LaunchRequest | None:
+def _fork_on_requests(pipe: Connection, parent_pid: int) -> LaunchRequest | None:
     """Fork for each request. Return the request in the child, or `None` in the server when it shuts down."""
     # Instances are identified by the path of their events file.
-    children: dict[Path, int] = {}
+    instance_pids: dict[Path, int] = {}
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     # Processes started while importing the program are shared by all instances.
-    shared = _child_processes()
+    shared_pids = _child_processes()
 
     with suppress(EOFError, ConnectionError):
         # The parent PID changes if the test's process dies.
-        while os.getppid() == parent:
-            _reap(children, options=os.WNOHANG, shared=shared)
+        while os.getppid() == parent_pid:
+            _reap(instance_pids, options=os.WNOHANG, shared=shared_pids)
             match pipe.poll(0.01) and pipe.recv():
                 case LaunchRequest() as launch:
                     if not (pid := _fork()):
                         return launch
-                    children[launch.file("events")] = pid
+                    instance_pids[launch.file("events")] = pid
                 # A request to send the signal `number` to an instance, or to its whole process group.
-                case (events, number, is_for_group) if events in children:
-                    _signal(children[events], number, is_for_group)
+                case (events, number, is_for_group) if events in instance_pids:
+                    _signal(instance_pids[events], number, is_for_group)
 
-    for pid in children.values():
+    for pid in instance_pids.values():
         _signal(pid, signal.SIGKILL, is_for_group=True)
-    _reap(children, options=0, shared=set())
+    _reap(instance_pids, options=0, shared=set())
     _kill_orphans(spared=set())
     return None
 
@@ -172,35 +172,37 @@ def _reap(children: dict[Path, int], options: int, shared: set[int]) -> None:
                 emit(file.fileno(), "exit", code=os.waitstatus_to_exitcode(status))
 
 
-def _run_instance(program: Any, launch: LaunchRequest, traced: list[str], server: int) -> None:
+def _run_instance(program: Any, launch: LaunchRequest, traced_paths: list[str], server_pid: int) -> None:
     """Run the program in a forked child: execute a command, or call a function under the tracer."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
     # The instance adopts its own daemons, so the server inherits them only after the instance has exited.
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
     # The server may have died before the parent-death signal was set up.
-    if os.getppid() != server:
+    if os.getppid() != server_pid:
         os._exit(1)
 
-    output = os.open(launch.file("output"), os.O_WRONLY | os.O_APPEND)
-    os.dup2(output, 1)
-    os.dup2(output, 2)
+    output_fd = os.open(launch.file("output"), os.O_WRONLY | os.O_APPEND)
+    os.dup2(output_fd, 1)
+    os.dup2(output_fd, 2)
 
-    values = {"bootstrap_servers": launch.run.bootstrap_servers, "folder": str(launch.run.folder)}
-    os.environ.update(KAFKA_BOOTSTRAP_SERVERS=values["bootstrap_servers"], STRANDLINE_RUN_FOLDER=values["folder"])
+    placeholders = {"bootstrap_servers": launch.run.bootstrap_servers, "folder": str(launch.run.folder)}
+    os.environ.update(
+        KAFKA_BOOTSTRAP_SERVERS=placeholders["bootstrap_servers"], STRANDLINE_RUN_FOLDER=placeholders["folder"]
+    )
     if isinstance(program, list):
-        for name, value in values.items():
+        for name, value in placeholders.items():
             program = [argument.replace(f"{{{name}}}", value) for argument in program]
         # Python ignores SIGPIPE, and the command would inherit that setting.
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
         os.execvp(program[0], program)
 
-    events = os.open(launch.file("events"), os.O_WRONLY | os.O_APPEND)
+    events_fd = os.open(launch.file("events"), os.O_WRONLY | os.O_APPEND)
     faulthandler.register(STACK, file=os.open(launch.file("stack"), os.O_WRONLY), all_threads=True)
 
     # Cached, so that only the program's first check of `run.stopping` emits the event.
     @functools.cache
     def stop_file() -> Path:
-        emit(events, "reads stopping")
+        emit(events_fd, "reads stopping")
         if not launch.traces:
             # The program shuts down on its own when asked, so its work does not need to be tracked.
             sys.settrace(None)
@@ -212,10 +214,10 @@ def _run_instance(program: Any, launch: LaunchRequest, traced: list[str], server
         arguments = [launch.run] if takes_run(program) else []
         if not launch.keeps_timers:
             _commit_soon()
-        clients.Watch.tracer = Tracer(events, traced, launch)
+        clients.Watch.tracer = Tracer(events_fd, traced_paths, launch)
         clients.Watch.tracer.start()
     except Exception:
-        give_up(events)
+        give_up(events_fd)
 
     try:
         result = program(*arguments)

@@ -83,14 +83,14 @@ def give_up(descriptor: int) -> NoReturn:
 class Tracer:
     """Traces code outside installed packages, plus the files and directories in `also`."""
 
-    def __init__(self, events: int, also: Sequence[str], launch: LaunchRequest) -> None:
+    def __init__(self, events: int, extra_paths: Sequence[str], launch: LaunchRequest) -> None:
         """Write events to the file descriptor `events`. If `launch.traces` is false, only track work in progress."""
         self._events = events
         self.launch = launch
         self.work = Work(os.open(launch.file("work"), os.O_WRONLY))
 
-        self._extra_paths = [os.path.realpath(path) for path in also]
-        self._extra_file_names = set(also)
+        self._extra_paths = [os.path.realpath(path) for path in extra_paths]
+        self._extra_file_names = set(extra_paths)
         self._fault = launch.fault
         self._pid = os.getpid()
 

@@ -24,7 +24,7 @@ from strandline.errors import InvalidRequestError
 from strandline.explore import _offsets as offsets
 from strandline.explore._launcher import Instance
 from strandline.explore._report import ExplorationError
-from strandline.explore._rules import Habits, Rules
+from strandline.explore._rules import BaselineProfile, Rules
 from strandline.explore._run import Run
 from strandline.explore._schedule import Commit, Line, for_one_instance, name_of
 from strandline.explore._server import STACK
@@ -71,13 +71,15 @@ class _Stall(NamedTuple):
 class Trial:
     """A single run on a dedicated cluster."""
 
-    def __init__(self, cluster: Cluster, launcher: Launcher, directory: Path, rules: Rules, habits: Habits) -> None:
+    def __init__(
+        self, cluster: Cluster, launcher: Launcher, directory: Path, rules: Rules, profile: BaselineProfile
+    ) -> None:
         """Prepare a run that stores its files in `directory`. The caller must call `close`."""
         self._cluster = cluster
         self._launcher = launcher
         self._directory = directory
         self._rules = rules
-        self._habits = habits
+        self._profile = profile
 
         (directory / "run").mkdir()
         self.run = Run(cluster.bootstrap_servers, directory / "run")
@@ -112,7 +114,7 @@ class Trial:
 
         # Durations accumulated from ticks. Silent time has no progress; idle time also has no record being processed.
         self._silent_seconds = self._idle_seconds = self._startup_seconds = self.longest_pause = 0.0
-        self.longest_working_pause = habits.longest_working_pause
+        self.longest_working_pause = profile.longest_working_pause
         self._elapsed_seconds = self._progressed_at = self._checked_at = 0.0
         self._finished_at = math.inf
 
@@ -178,7 +180,7 @@ class Trial:
         # The stop request may reach a program that is already exiting because of a "raise" fault.
         has_failed = bool(current.exit_code) and current is self._raising_instance
         has_ended = has_failed or (current.exit_code is not None and not current.is_stopped)
-        ended_early = has_ended and (bool(current.exit_code) or (self._habits.reaches_end and not self._is_at_end()))
+        ended_early = has_ended and (bool(current.exit_code) or (self._profile.reaches_end and not self._is_at_end()))
         if ended_early:
             if not self._running_instances():
                 return not self._restart_if_unfinished(current)
@@ -195,7 +197,7 @@ class Trial:
 
         if self._zombie is not None:
             # The zombie may block the second instance, with an open transaction or a lock.
-            blocked_after_seconds = 3 * (self._habits.quiet_seconds + self._startup_seconds)
+            blocked_after_seconds = 3 * (self._profile.quiet_seconds + self._startup_seconds)
             if self._is_settled(has_ended) or self._silent_seconds > blocked_after_seconds:
                 self._wake_zombie()
         elif any(not instance.is_stopped for instance in self._running_instances()) and self._is_settled(has_ended):
@@ -218,9 +220,9 @@ class Trial:
 
         # Read events first, so that the request log read next includes their markers and all requests before an exit.
         events = [event for instance in self.instances for event in instance.poll()]
-        has_begun = self.traffic.first_fetch() is not None
+        has_fetched = self.traffic.first_fetch() is not None
         last_produce = self.traffic.last_produce
-        has_requests = self.traffic.add(self._broker.requests(self.traffic.start))
+        has_request_progress = self.traffic.add(self._broker.requests(self.traffic.start))
         did_work = self.traffic.last_produce > last_produce
 
         for event in events:
@@ -228,15 +230,15 @@ class Trial:
                 self._steps.append(Step(self.traffic.marks[event["mark"]], "poll", f"poll returns {event['record']}"))
             elif event["event"] == "line":
                 # Idle loops also execute lines, so count only a first execution or a line known to do real work.
-                did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._habits.steady_lines
+                did_work |= event["number"] == 1 or (event["file"], event["line"]) in self._profile.steady_lines
             did_work |= event["event"] in ("poll", "fault", "exit")
 
         self._elapsed_seconds += TICK
-        if not has_begun:
+        if not has_fetched:
             self._startup_seconds += TICK
-        if did_work or has_requests:
+        if did_work or has_request_progress:
             # Only fault-free runs measure the program's normal pauses, between its first fetch and the stop request.
-            if has_begun and not (self.schedule or current.is_stopped):
+            if has_fetched and not (self.schedule or current.is_stopped):
                 self.longest_pause = max(self.longest_pause, self._silent_seconds)
                 if did_work:
                     self.longest_working_pause = max(self.longest_working_pause, self._idle_seconds)
@@ -249,7 +251,7 @@ class Trial:
         # A finished program is not stuck while the explorer is delaying its shutdown.
         is_waiting = self._finished_at < self._elapsed_seconds and not current.is_stopped
         seconds_without_progress = self._elapsed_seconds - self._progressed_at
-        if seconds_without_progress > rules.stall_timeout + 2 * self._habits.quiet_seconds and not is_waiting:
+        if seconds_without_progress > rules.stall_timeout + 2 * self._profile.quiet_seconds and not is_waiting:
             advice = "" if self.schedule or current.is_stopped else _NEEDS_DONE
             advice = advice if self.traffic.has_requests() else _NEEDS_ADDRESS
             raise _Stuck(f"it has made no progress for {rules.stall_timeout:g} s", advice)
@@ -267,7 +269,7 @@ class Trial:
         if not self.schedule:
             return frozenset(self.traffic.inputs())
         since = self.instances[-1].started_after_request
-        return self.traffic.current_inputs(self._habits.inputs, since, self._habits.has_new_groups)
+        return self.traffic.current_inputs(self._profile.inputs, since, self._profile.has_new_groups)
 
     def _last_request_number(self) -> int:
         """Return the number of the broker's last request."""
@@ -300,15 +302,15 @@ class Trial:
 
         line_fault = next((fault for fault in faults if isinstance(fault.point, Line)), None)
         prefix = self._directory / str(len(self.instances))
-        launch = LaunchRequest(prefix, self.run, line_fault, self._rules.is_traced, self._habits.is_first_run)
+        launch = LaunchRequest(prefix, self.run, line_fault, self._rules.is_traced, self._profile.is_first_run)
         self.instances.append(Instance(self._launcher, launch, self._last_request_number()))
 
     def _apply_faults(self, current: Instance) -> Generator[None, None, bool]:
         """Finish injecting a fault whose crash point was reached, and return whether there was one."""
         for fault, armed in self._armed_faults.items():
             assert not isinstance(fault.point, Line)
-            number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
-            if number is None:
+            request_number = self.traffic.take_interrupted(fault.point.api, _LABELS[fault.kind])
+            if request_number is None:
                 continue
 
             self.pending_faults.remove(fault)
@@ -317,7 +319,7 @@ class Trial:
                 del self._armed_faults[fault]
             # After a lost response, the current instance receives the next fault. Otherwise, its successor does.
             next_instance_index = len(self.instances) - 1 if fault.kind == "lose" else len(self.instances)
-            self._next_fault_after = _FaultBoundary(next_instance_index, number)
+            self._next_fault_after = _FaultBoundary(next_instance_index, request_number)
             if fault.kind == "refuse":
                 # The broker has been holding the request. Set up the error before releasing it.
                 self._broker.fail_requests("Produce", REFUSAL, 1)
@@ -369,8 +371,8 @@ class Trial:
         """Let the program run until it has done all it can. Killing it immediately would be a race."""
         self._note_progress()
         # Limit the wait, because a program that writes without input is never quiet.
-        deadline = self._elapsed_seconds + min(10 * self._habits.quiet_seconds, self._rules.stall_timeout)
-        while self._silent_seconds < self._habits.quiet_seconds and self._elapsed_seconds <= deadline:
+        deadline = self._elapsed_seconds + min(10 * self._profile.quiet_seconds, self._rules.stall_timeout)
+        while self._silent_seconds < self._profile.quiet_seconds and self._elapsed_seconds <= deadline:
             yield
 
     def _kill(self, current: Instance, subject: str = "the program is killed, and") -> Iterator[None]:
@@ -406,7 +408,7 @@ class Trial:
         return True
 
     def _describe_positions(self) -> str:
-        if self._habits.has_new_groups:
+        if self._profile.has_new_groups:
             return ""
         positions = offsets.positions(self._admin, self._inputs())
         if len(positions) == 1:
@@ -416,7 +418,7 @@ class Trial:
 
     def _is_at_end(self) -> bool:
         inputs = self._inputs()
-        if not inputs or not self._habits.topics <= {source.topic for source in inputs}:
+        if not inputs or not self._profile.topics <= {source.topic for source in inputs}:
             return False
         return not any(position.unread_count for position in offsets.positions(self._admin, inputs))
 
@@ -426,7 +428,7 @@ class Trial:
         # If work was lost, `done` may never return true.
         is_over = (
             bool(self.schedule)
-            and self._idle_seconds > 2 * (self._habits.quiet_seconds + self.longest_working_pause)
+            and self._idle_seconds > 2 * (self._profile.quiet_seconds + self.longest_working_pause)
             and self._is_at_end()
         )
         return bool(self.run_callback(self._rules.done)) or is_over
@@ -456,41 +458,45 @@ class Trial:
         # Unlike `run.stopping`, SIGTERM can interrupt work that the offsets do not reflect.
         stops_by_sigterm = any(instance.gets_sigterm for instance in self._running_instances()) and self._zombie is None
         required_idle_seconds = 1.5 * self.longest_working_pause + (
-            2 * self._habits.quiet_seconds if stops_by_sigterm or self._habits.is_first_run else TICK
+            2 * self._profile.quiet_seconds if stops_by_sigterm or self._profile.is_first_run else TICK
         )
         if self._idle_seconds >= required_idle_seconds:
             return has_ended or self._is_finished()
 
         # A program that never becomes idle is stopped anyway, after a grace period.
-        waits_for_idle = stops_by_sigterm and not self._habits.is_never_idle
+        waits_for_idle = stops_by_sigterm and not self._profile.is_never_idle
         is_overdue = self._elapsed_seconds - self._finished_at > required_idle_seconds + (
-            rules.stall_timeout if waits_for_idle else self._habits.quiet_seconds
+            rules.stall_timeout if waits_for_idle else self._profile.quiet_seconds
         )
         self.was_stopped_while_busy |= waits_for_idle and is_overdue
         return is_overdue
 
     def points(self) -> list[Point]:
         """Return the crash points of the instance that would receive another fault, starting at its first record."""
-        index, after = self._next_fault_after
-        if index == len(self.instances):
+        instance_index, after_request = self._next_fault_after
+        if instance_index == len(self.instances):
             return []
 
-        instance = self.instances[index]
+        instance = self.instances[instance_index]
         events = instance.events
         polls = [event for event in events if event["event"] == "poll"]
         if polls or any(step.kind == "poll" for step in self._steps):
             # Skip the events before the last poll that preceded the previous fault, or else before the first poll.
-            earlier_polls = [event for event in polls if self.traffic.marks[event["mark"]] < after]
+            earlier_polls = [event for event in polls if self.traffic.marks[event["mark"]] < after_request]
             first_poll = earlier_polls[-1:] or polls[:1]
             events = list(dropwhile(lambda event: [event] != first_poll, events))
 
-        until = self.instances[index + 1].started_after_request if index + 1 < len(self.instances) else math.inf
+        until_request = (
+            self.instances[instance_index + 1].started_after_request
+            if instance_index + 1 < len(self.instances)
+            else math.inf
+        )
         lines = [
             Line(event["file"], event["line"], event["number"], event["has_record"])
             for event in events
             if event["event"] == "line"
         ]
-        return [*lines, *self.traffic.points(instance.started_after_request, until, after)]
+        return [*lines, *self.traffic.points(instance.started_after_request, until_request, after_request)]
 
     def _note_stuck(self, reason: str, advice: str = "") -> Iterator[None]:
         """Record why the run is stuck, along with the program's offsets, stack and output."""

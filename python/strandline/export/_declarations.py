@@ -52,6 +52,7 @@ def declaration(fields: Iterable[pa.Field]) -> str:
 
 
 def _type_source(data_type: pa.DataType) -> str:
+    """Return Python source code that declares an Arrow type. Types without a case here become `pa.string()`."""
     types = pa.types
     if types.is_struct(data_type) and data_type.num_fields:
         return f"pa.struct({declaration(data_type)})"

@@ -57,7 +57,7 @@ class DeltaTarget(Target):
         store = self._store
         lineage = cursor.lineage
         partitions = list(cursor.log().ranges)
-        saved = self.positions(state, lineage, partitions)
+        table_positions = self.positions(state, lineage, partitions)
 
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
         if not self._is_blank and store.partition_columns != spec.partition_columns:
@@ -68,12 +68,12 @@ class DeltaTarget(Target):
             # After `reset(start=...)`, the requested offsets override those in the table.
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
         else:
-            cursor.positions = cursor.rewound(saved)
+            cursor.positions = cursor.rewound(table_positions)
             self._check_matches_checkpoint(state, cursor, startup, store.offsets(lineage, partitions))
 
         state["unfinished"] = None
         has_new_failover = store.failovers(lineage) < len(lineage.failovers)
-        if startup == "position" or cursor.positions != saved or has_new_failover:
+        if startup == "position" or cursor.positions != table_positions or has_new_failover:
             # Commit the new offsets without any rows.
             self.write(None, state, cursor, cursor.positions)
 
@@ -98,28 +98,30 @@ class DeltaTarget(Target):
         """
         target = self.spec.target
         saved_offsets = state.get("finished") or state["unfinished"] or state["offsets"]
-        finished = cursor.rewound(from_saved(saved_offsets))
-        is_behind = startup == "checkpoint" and bool(cursor.unread(finished))
+        finished_offsets = cursor.rewound(from_saved(saved_offsets))
+        is_behind = startup == "checkpoint" and bool(cursor.unread(finished_offsets))
         if not offsets and self._store.has_rows:
             # The table has rows but none of this export's offsets. Without a key, exporting again would duplicate rows.
             is_first_use = startup != "checkpoint" or state["target"] != target
             if is_first_use and startup != "reset" and not self.spec.key:
                 self._check_not_exported(cursor)
             if is_behind and not is_first_use and not self.spec.key:
-                raise self.would_duplicate(f"{target} contains rows, but the export's offsets are missing", finished)
+                raise self.would_duplicate(
+                    f"{target} contains rows, but the export's offsets are missing", finished_offsets
+                )
             if is_first_use or is_behind:
                 self.warn_of_existing_rows()
         elif is_behind:
             self.runner.log_once("behind", f"is re-exporting rows that are missing from {target}")
 
-        checkpointed = from_saved(state["offsets"])
-        is_ahead = any(offset > checkpointed.get(partition, 0) for partition, offset in offsets.items())
+        checkpoint_offsets = from_saved(state["offsets"])
+        is_ahead = any(offset > checkpoint_offsets.get(partition, 0) for partition, offset in offsets.items())
         # A table that is ahead of the checkpoint must have been written from the same records as this cluster has.
         if is_ahead and startup == "checkpoint" and not cursor.has_failed_over:
             cursor.checked_log()
             if self._store.mark("digest") not in (None, cursor.fingerprint(offsets)):
                 problem = f"{target} contains records missing from this cluster (for example, after a restore or fork)"
-                raise self.would_duplicate(problem, checkpointed)
+                raise self.would_duplicate(problem, checkpoint_offsets)
 
         self._warn_of_foreign_change()
 
@@ -176,10 +178,10 @@ class DeltaTarget(Target):
         """Append or merge the rows, and store their end offsets in the same commit."""
         store = self._store
         key = self.spec.key
-        is_blank = self._is_blank
+        was_blank = self._is_blank
 
         if store.reopen():
-            if self._is_blank != is_blank:
+            if self._is_blank != was_blank:
                 raise Overtaken(f"another process has created or replaced table {self.spec.target}")
             self._warn_of_foreign_change()
 
@@ -192,9 +194,9 @@ class DeltaTarget(Target):
 
         # Without rows there is no schema to create a table from, so only an existing table gets the offsets.
         if rows is None:
-            if not is_blank:
+            if not was_blank:
                 store.append(None, marks)
-        elif is_blank:
+        elif was_blank:
             if key:
                 rows = visible(rows.filter(pc.invert(rows[DELETED])))
             store.replace(rows.schema, rows.to_batches(), marks, is_keyed=bool(key))

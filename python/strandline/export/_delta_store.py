@@ -321,6 +321,7 @@ class DeltaStore:
         self._marks.update(marks)
 
     def _execute_merge(self, rows: pa.Table, key: list[str], marks: Marks) -> None:
+        """Run a Delta MERGE on `key`, and store the export's offsets and digests (`marks`) in the same commit."""
         assert self._table is not None
         predicate = " AND ".join(_join_condition(name, rows[name]) for name in key)
 

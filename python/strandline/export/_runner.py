@@ -220,7 +220,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             is_table = table_source.is_table(self.client, self.spec.topic)
         if is_table and start is not None:
             table_source.reject_options(self, self.spec.topic, ["start"])
-        restart = None if start is None else self._context.first_state(start)
+        first_state = None if start is None else self._context.first_state(start)
 
         with self._as_job_errors():
             # This rejects the state of another kind of job.
@@ -230,7 +230,7 @@ class ExportRunner(BaseRunner[JobStatus]):
 
             input_topics = [self.spec.topic] if is_table is False else []
             with self._context.ownership.new_log(input_topics) as log:
-                self._replace_checkpoint(log, restart, clear=clear, has_topic=is_table is False)
+                self._replace_checkpoint(log, first_state, clear=clear, has_topic=is_table is False)
 
     def _replace_checkpoint(
         self, log: StateLog[ExportState], restart: ExportState | None, *, clear: bool, has_topic: bool

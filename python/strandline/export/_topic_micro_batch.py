@@ -124,21 +124,21 @@ class TopicMicroBatchLoop:
         cursor = self._cursor
         log = cursor.checked_log()
 
-        declared = self._reader.declared_paths(log._native)
-        known = state.get("declared") or columns.paths(self._target.columns(state))
-        added = [path for path in declared if path not in known]
-        first = from_saved(state["first"])
-        if known and added and cursor.positions != first:
-            restart = self._backfill_start(log._ranges, first)
-            action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
+        declared_paths = self._reader.declared_paths(log._native)
+        exported_paths = state.get("declared") or columns.paths(self._target.columns(state))
+        added_paths = [path for path in declared_paths if path not in exported_paths]
+        start_offsets = from_saved(state["first"])
+        if exported_paths and added_paths and cursor.positions != start_offsets:
+            restart_offsets = self._backfill_start(log._ranges, start_offsets)
+            action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added_paths)}"
             self._reporter.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
             state["backfill"] = dict(state["offsets"])
-            cursor.positions = restart
+            cursor.positions = restart_offsets
             # Crash: `declared` is saved only after the table's offsets have moved, so a restart plans this again.
             self._commit()
-            self._target.write(None, state, cursor, restart)
+            self._target.write(None, state, cursor, restart_offsets)
 
-        state["declared"] = declared
+        state["declared"] = declared_paths
 
     def _backfill_start(self, ranges: Ranges, first: dict[int, int]) -> dict[int, int]:
         """Return the export's first offsets, limited to the records that the topic still retains."""
@@ -273,8 +273,8 @@ class TopicMicroBatchLoop:
 
         A record is superseded if a later one has the same key. `batch.misfits` lists the invalid records.
         """
-        backfill = from_saved(self._state["backfill"])
-        is_backfill = bool(self._cursor.unread(backfill))
+        backfill_ends = from_saved(self._state["backfill"])
+        is_backfill = bool(self._cursor.unread(backfill_ends))
         would_stop = batch.misfits.num_rows > 0 and self._spec.errors == "raise"
         if not is_backfill and not would_stop:
             return batch
@@ -282,14 +282,14 @@ class TopicMicroBatchLoop:
         if self._superseded is None:
             self._superseded = Superseded(self._reader.for_keys(), self._spec.key, records)
 
-        misfits = batch.misfits
-        if misfits.num_rows:
-            before = batch.ends if would_stop else backfill
-            mask = self._superseded.mask(misfits["partition"], misfits["offset"], before)
-            batch = batch._replace(misfits=misfits.filter(pc.invert(mask)))
+        invalid_records = batch.misfits
+        if invalid_records.num_rows:
+            offset_limits = batch.ends if would_stop else backfill_ends
+            mask = self._superseded.mask(invalid_records["partition"], invalid_records["offset"], offset_limits)
+            batch = batch._replace(misfits=invalid_records.filter(pc.invert(mask)))
 
         if is_backfill and (rows := batch.rows) is not None:
-            rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill)))
+            rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill_ends)))
             batch = batch._replace(rows=rows if rows.num_rows else None)
         return batch
 
@@ -330,22 +330,24 @@ class TopicMicroBatchLoop:
         if not batch.misfits.num_rows:
             return 0
 
-        saved = from_saved(self._state["offsets"])
+        checkpoint_offsets = from_saved(self._state["offsets"])
         positions = zip(batch.misfits["partition"].to_pylist(), batch.misfits["offset"].to_pylist(), strict=True)
-        misfits = batch.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
-        if misfits.num_rows < batch.misfits.num_rows:
+        new_invalid_records = batch.misfits.filter(
+            [offset >= checkpoint_offsets.get(partition, 0) for partition, offset in positions]
+        )
+        if new_invalid_records.num_rows < batch.misfits.num_rows:
             self._reporter.log_once(
                 "skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}"
             )
 
-        if misfits.num_rows:
+        if new_invalid_records.num_rows:
             topic = self._spec.rejected_topic
             self._log.create(topic)
-            for rejected in self._reader.rejections(records, misfits):
+            for rejected in self._reader.rejections(records, new_invalid_records):
                 self._log.send(topic, rejected)
-            self._reporter.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
+            self._reporter.log_once("rejected", f"sent a record to {topic}, because {new_invalid_records['reason'][0]}")
 
-        count: int = misfits.num_rows
+        count: int = new_invalid_records.num_rows
         return count
 
     def _write(self, batch: MicroBatch, rows: pa.Table | None) -> None:

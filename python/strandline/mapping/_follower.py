@@ -249,7 +249,7 @@ class Follower:
                     pending.append(check)
 
             while pending and await reader.has_reached(pending[0].ends):
-                self._wait_until_reached(reader, pending.popleft())
+                self._mark_check_reached(reader, pending.popleft())
 
             delay = _POSITION_INTERVAL if pending else checked_at + CHECK_INTERVAL - monotonic()
             timer = asyncio.get_running_loop().call_later(delay, self._check_requested.set)
@@ -265,18 +265,18 @@ class Follower:
         began_at = monotonic()
         deletion_count = reader.records.deletion_count
         admin = self._client.async_admin()
-        count = None
+        partition_count = None
 
         try:
-            count = await self._count_partitions()
-            if added := [TopicPartition(self.topic, index) for index in range(len(reader.partitions), count)]:
+            partition_count = await self._count_partitions()
+            if added := [TopicPartition(self.topic, index) for index in range(len(reader.partitions), partition_count)]:
                 reader.add_partitions(await admin.earliest_offsets(added))
             high_watermarks = await admin.latest_offsets(reader.partitions)
             # The consumer's end offsets stop at the first open transaction, and the admin client's do not.
             ends = await reader.consumer.latest_offsets(reader.partitions) if number == _LOAD else high_watermarks
         except errors.KafkaError as error:
             # Errors are fatal during the initial load, and if the topic itself has been deleted.
-            is_deleted = count is None and isinstance(error, errors.UnknownTopicOrPartitionError)
+            is_deleted = partition_count is None and isinstance(error, errors.UnknownTopicOrPartitionError)
             if is_deleted or not error.retriable or not self._is_loaded:
                 raise
             self._last_error = error
@@ -294,7 +294,8 @@ class Follower:
             raise errors.UnknownTopicOrPartitionError("the topic was deleted and recreated: create a new mapping")
         return len(topic.partitions)
 
-    def _wait_until_reached(self, reader: Reader, check: _Check) -> None:
+    def _mark_check_reached(self, reader: Reader, check: _Check) -> None:
+        """Record that the reader has reached a check: expose its records, and release the check's waiters."""
         reader.records.forget_deletions(check.deletion_count)
         with self._lock:
             if not self._is_stopped:

@@ -91,28 +91,30 @@ class Spans:
     def start_send(self, client: ClientIdentity, record: Attributes, headers: Any) -> tuple[trace.Span, Any]:
         """Start the span of one record. Return it with a copy of the headers that contains a trace context."""
         try:
-            pairs = list(headers.items() if isinstance(headers, Mapping) else () if headers is None else headers)
+            header_pairs = list(headers.items() if isinstance(headers, Mapping) else () if headers is None else headers)
         except TypeError:
             # `send` explains which types are valid.
             return trace.INVALID_SPAN, headers
-        if not all(isinstance(pair, tuple) and len(pair) == 2 and isinstance(pair[0], str) for pair in pairs):
-            return trace.INVALID_SPAN, pairs
+        if not all(isinstance(pair, tuple) and len(pair) == 2 and isinstance(pair[0], str) for pair in header_pairs):
+            return trace.INVALID_SPAN, header_pairs
 
         span: trace.Span = trace.INVALID_SPAN
         with guarded():
-            ambient = context.get_current()
-            extracted = _extract(pairs, ambient)
-            supplied = _creation_context(extracted, ambient)
+            current_context = context.get_current()
+            header_context = _extract(header_pairs, current_context)
+            supplied_span_context = _creation_context(header_context, current_context)
             # Inject this span into the headers, unless the caller supplied a trace context there. In that case, link to
             # it.
-            if supplied is None:
-                span = self._start("send", SpanKind.PRODUCER, client, record, context=extracted)
-                pairs = _with_context(pairs, trace.set_span_in_context(span, extracted))
+            if supplied_span_context is None:
+                span = self._start("send", SpanKind.PRODUCER, client, record, context=header_context)
+                header_pairs = _with_context(header_pairs, trace.set_span_in_context(span, header_context))
             else:
                 # Outside any span, a forwarded record such as a dead letter continues the trace in its headers.
-                parent = extracted if _span_of(ambient) is None else ambient
-                span = self._start("send", SpanKind.CLIENT, client, record, context=parent, links=[Link(supplied)])
-        return span, pairs
+                parent = header_context if _span_of(current_context) is None else current_context
+                span = self._start(
+                    "send", SpanKind.CLIENT, client, record, context=parent, links=[Link(supplied_span_context)]
+                )
+        return span, header_pairs
 
     def start_table_send(self, client: ClientIdentity, topic: object) -> trace.Span:
         """Start the span of a whole table. Its records carry no context, so its kind is not `PRODUCER`."""

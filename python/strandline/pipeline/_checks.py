@@ -74,11 +74,11 @@ def _window_slices(query: Query, call: Call, count: int) -> list[Call]:
         tables = [between(table.select([TIME]), call.start, call.end) for table in tables]
 
     starts = _distinct_ordering_times(spec, call, tables)
-    inner_cuts = [starts[len(starts) * index // count].as_py() for index in range(1, count) if len(starts)]
-    cuts = sorted({call.start, *inner_cuts, call.end})
+    inner_boundaries = [starts[len(starts) * index // count].as_py() for index in range(1, count) if len(starts)]
+    boundaries = sorted({call.start, *inner_boundaries, call.end})
 
     calls = []
-    for start, end in itertools.pairwise(cuts):
+    for start, end in itertools.pairwise(boundaries):
         sliced = call.part(spec, start, end)
         # Omit empty slices, unless the query asks for empty windows.
         if query.wants_windows or sliced.in_windows() or (not spec.has_margins and sliced.count):
@@ -92,13 +92,13 @@ def _distinct_ordering_times(spec: Spec, call: Call, tables: list[pa.Table]) -> 
     return pa.concat_arrays(times).unique().sort()
 
 
-def batching_error(spec: Spec, results: Tables, count: int, slice_results: Iterable[Tables]) -> str | None:
-    """Return an error message if running a call in `count` slices changes its results.
+def batching_error(spec: Spec, results: Tables, slice_count: int, slice_results: Iterable[Tables]) -> str | None:
+    """Return an error message if running a call in `slice_count` slices changes its results.
 
     If only the order of a key's rows changes, warn instead.
     """
     # A query that reads its own output as a table sees different rows in each call.
-    if count < 2 or any(table.topic in results for table in spec.tables.values()):
+    if slice_count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
 
     sliced = list(slice_results)
@@ -109,20 +109,20 @@ def batching_error(spec: Spec, results: Tables, count: int, slice_results: Itera
 
         whole = [results[topic]] if topic in results else []
         parts = [result[topic] for result in sliced if topic in result]
-        if (problem := _difference(spec, topic, whole, parts, count)) is not None:
+        if (problem := _difference(spec, topic, whole, parts, slice_count)) is not None:
             message = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
-            others = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
-            return f"{message}: {_batching_advice(spec)}; {others}"
+            general_advice = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
+            return f"{message}: {_batching_advice(spec)}; {general_advice}"
     return None
 
 
-def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Table], count: int) -> str | None:
-    """Describe how the results of `count` slices differ from the `whole` result. Warn if only their order differs."""
+def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Table], slice_count: int) -> str | None:
+    """Describe how the slices' results differ from the `whole` result. Warn if only their order differs."""
     whole_rows = sum(table.num_rows for table in whole)
     part_rows = sum(table.num_rows for table in parts)
     if whole_rows != part_rows:
         noun = "row" if whole_rows == 1 else "rows"
-        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {count} batches"
+        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {slice_count} batches"
     if not whole_rows:
         return None
 
@@ -130,7 +130,7 @@ def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Ta
     single = both[:whole_rows]
     batched = both[whole_rows:]
     if (column := _differing_column(single, batched)) is not None:
-        return f"different values of {column!r} in {count} batches than in a single batch"
+        return f"different values of {column!r} in {slice_count} batches than in a single batch"
 
     _warn_of_order(spec, topic, single, batched)
     return None
@@ -236,7 +236,7 @@ class BatchingCheck:
 
         function_state = saved[2] if len(saved) > 2 else {}
         # The row count of the largest call that passed `check`.
-        self._passed: int = saved[1]
+        self._passed_row_count: int = saved[1]
         # The largest row count per input that passed `check_hidden`.
         self._passed_with_hidden = Counter[str](function_state.get("hidden", {}))
         self._has_warned: bool = function_state.get("warned", False)
@@ -244,43 +244,43 @@ class BatchingCheck:
 
         # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
         is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
-        self._may_repeat = is_enabled and not query.has_side_effects and not is_plain_state
+        self._may_rerun_query = is_enabled and not query.has_side_effects and not is_plain_state
 
     def state(self) -> list[Any]:
         """Return the data to save in the checkpoint."""
-        state: list[Any] = [self._digest, 0 if self._has_warned else self._passed]
+        state: list[Any] = [self._digest, 0 if self._has_warned else self._passed_row_count]
         if self.query.spec.sql is None:
             state.append({"hidden": dict(self._passed_with_hidden), "warned": self._has_warned})
         return state
 
-    def check(self, call: Call, results: Tables, empty: Tables, run: Callable[[Call, Tables], Tables]) -> None:
+    def check(self, call: Call, results: Tables, empty_inputs: Tables, run: Callable[[Call, Tables], Tables]) -> None:
         """Rerun a call in two slices and compare the results, if the call is much larger than any checked so far.
 
         Calls without results are skipped. `run` runs the query, given a call and the rows of each state.
         """
         spec = self.query.spec
-        if self._has_warned or self._passed >= CHECKED_ROWS or not results or not self._may_repeat:
+        if self._has_warned or self._passed_row_count >= CHECKED_ROWS or not results or not self._may_rerun_query:
             return
 
         # The first calls of an unwindowed query may be too small to split, so SQL is checked on accumulated rows.
-        whole = self._accumulate(call) if spec.grid is None and spec.sql is not None else call
-        if whole.count < min(CHECKED_ROWS, max(2, 4 * self._passed)):
+        checked_call = self._accumulate(call) if spec.grid is None and spec.sql is not None else call
+        if checked_call.count < min(CHECKED_ROWS, max(2, 4 * self._passed_row_count)):
             return
 
-        sample = _sampled(spec, whole)
+        sample = _sampled(spec, checked_call)
         # A stateful query depends on the row order across inputs, so its slices must preserve that order.
-        pieces = _halves(spec, sample) if spec.states and spec.grid is None else slices(self.query, sample, 2)
-        if len(pieces) < 2:
+        sliced_calls = _halves(spec, sample) if spec.states and spec.grid is None else slices(self.query, sample, 2)
+        if len(sliced_calls) < 2:
             return
 
         def compare() -> str | None:
             if spec.states:
-                unsliced = replayed(spec, [sample], empty, run)
-                return batching_error(spec, unsliced, 2, [replayed(spec, pieces, empty, run)])
+                unsliced = replayed(spec, [sample], empty_inputs, run)
+                return batching_error(spec, unsliced, 2, [replayed(spec, sliced_calls, empty_inputs, run)])
             unsliced = results if sample is call else run(sample, {})
-            return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in pieces))
+            return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in sliced_calls))
 
-        self._passed = whole.count
+        self._passed_row_count = checked_call.count
         self._warn(compare)
 
     def _accumulate(self, call: Call) -> Call:
@@ -294,11 +294,11 @@ class BatchingCheck:
         return whole
 
     def check_hidden(
-        self, call: Call, empty: Tables, state_store: StateStore, run: Callable[[Call, Tables], Tables]
+        self, call: Call, empty_inputs: Tables, state_store: StateStore, run: Callable[[Call, Tables], Tables]
     ) -> None:
         """Warn if the results change when the query also receives the state rows of keys that are not in the call."""
         spec = self.query.spec
-        if self._has_warned or not spec.states or not self._may_repeat:
+        if self._has_warned or not spec.states or not self._may_rerun_query:
             return
 
         counts = {name: min(CHECKED_ROWS, sum(map(len, tables))) for name, tables in call.rows.items()}
@@ -308,13 +308,13 @@ class BatchingCheck:
         def compare() -> str | None:
             """Return a warning if the results depend on hidden state rows, that is, those of keys outside the call."""
             sample = _sampled(spec, call)
-            given, with_hidden = state_store.with_hidden_rows(sample, empty, _HIDDEN_ROWS)
-            hidden_states = [name for name in given if len(given[name]) < len(with_hidden[name])]
-            if not hidden_states or not _lacks_rows(spec, run(sample, given), run(sample, with_hidden)):
+            visible_rows, with_hidden = state_store.with_hidden_rows(sample, empty_inputs, _HIDDEN_ROWS)
+            hidden_states = [name for name in visible_rows if len(visible_rows[name]) < len(with_hidden[name])]
+            if not hidden_states or not _lacks_rows(spec, run(sample, visible_rows), run(sample, with_hidden)):
                 return None
 
             # Ignore nondeterministic queries, such as those that use the current time or random numbers.
-            if _lacks_rows(spec, run(sample, given), run(sample, given)):
+            if _lacks_rows(spec, run(sample, visible_rows), run(sample, visible_rows)):
                 return None
 
             problem = (

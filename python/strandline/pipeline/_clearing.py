@@ -24,18 +24,18 @@ _POLICY_ATTEMPTS = 100
 def clear_outputs(writer: MicroBatchWriter, outputs: list[str], saved: PipelineState) -> None:
     """Delete all records in these topics. If a topic policy forbids that, send a tombstone for each key instead."""
     # Look for other producers' records first, because deleting removes the evidence.
-    shared = [topic for topic in outputs if _may_have_foreign_records(writer, topic, saved)]
+    topics_with_foreign_records = [topic for topic in outputs if _may_have_foreign_records(writer, topic, saved)]
 
-    restricted = []
+    undeletable_topics = []
     for topic in outputs:
         if delete_records(writer, topic):
             writer.note_cleared(topic)
-            if topic in shared:
+            if topic in topics_with_foreign_records:
                 _warn_of_foreign_records(writer, topic)
         else:
-            restricted.append(topic)
+            undeletable_topics.append(topic)
 
-    for topic in restricted:
+    for topic in undeletable_topics:
         _send_tombstones(writer, topic)
         LOG.warning(
             "%s clears topic %s with tombstones, because the cluster rejects a change of its cleanup.policy: consumers "
@@ -43,7 +43,7 @@ def clear_outputs(writer: MicroBatchWriter, outputs: list[str], saved: PipelineS
             writer.job.title,
             topic,
         )
-        if topic in shared:
+        if topic in topics_with_foreign_records:
             _warn_of_foreign_records(writer, topic)
 
 

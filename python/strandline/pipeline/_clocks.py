@@ -60,13 +60,13 @@ class PartitionClocks:
         may_be_truncated = any(
             ends[key] < max(buffer.next_offset, buffer.checked_offset) for key, buffer in buffers.items()
         )
-        may_idle = self.idle_tracker is not None and (
+        may_become_idle = self.idle_tracker is not None and (
             self._immediately_idle(fully_read, has_backlog) or self.idle_tracker.may_become_idle(fully_read)
         )
-        explains_wait = self._spec.window is not None and (
+        must_explain_wait = self._spec.window is not None and (
             is_due or self._context.until is not None or self._has_hidden_records
         )
-        if not (may_be_truncated or may_idle or explains_wait):
+        if not (may_be_truncated or may_become_idle or must_explain_wait):
             return fully_read
 
         drained = self._input_ends.at_high_watermarks(ends)

@@ -63,12 +63,12 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     columns = options.get("columns")
     _warn_of_hidden_fields(spec, name, table.column_names)
 
-    scanned_count = table.num_columns
+    scanned_column_count = table.num_columns
     time_sources = [spec.rows[name].time_source] if name in spec.rows else []
     session_sources = spec.session_sources(name)
     # Extract the nested fields that the options name into temporary top-level columns.
     table = _with_paths(table, [*time_sources, *session_sources, *(columns or {}).values()])
-    path_columns = table.column_names[scanned_count:]
+    path_columns = table.column_names[scanned_column_count:]
 
     if session_sources:
         table = _with_session_key(name, table, session_sources, lacks_fields)
@@ -76,8 +76,8 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     time_texts: dict[str, Any] = {}
     if name in spec.tables:
         key = source_of(options, spec.tables[name].key)
-        table, identity = _keyed(spec, name, table, _resolve_column(table, key) or key)
-        table = table.drop_columns(KEY).append_column(KEY, identity)
+        table, key_bytes = _keyed(spec, name, table, _resolve_column(table, key) or key)
+        table = table.drop_columns(KEY).append_column(KEY, key_bytes)
     elif spec.window is not None:
         table, time_texts = _with_event_time(name, spec.rows[name], table, path_columns, lacks_fields)
     else:
@@ -204,17 +204,17 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
 
     If a value has no key field, the record key is used.
     """
-    keys = table[KEY]
+    record_keys = table[KEY]
     table_spec = spec.tables[name]
-    is_bytes = pa.types.is_large_binary(keys.type) or pa.types.is_binary(keys.type)
-    key_bytes = keys.cast(pa.large_binary()) if is_bytes else as_bytes(keys)
+    is_bytes = pa.types.is_large_binary(record_keys.type) or pa.types.is_binary(record_keys.type)
+    key_bytes = record_keys.cast(pa.large_binary()) if is_bytes else as_bytes(record_keys)
 
     # A null-typed column has never had a value, so treat it as missing.
     if column in table.column_names and pa.types.is_null(table[column].type):
         table = table.drop_columns(column)
     advice = f'give input {name!r} a key_format such as "int64"'
     if column not in table.column_names:
-        if (values := _key_as(keys, pa.large_string() if is_bytes else keys.type)) is None:
+        if (values := _key_as(record_keys, pa.large_string() if is_bytes else record_keys.type)) is None:
             raise PipelineError(
                 f"the keys of topic {table_spec.topic} are not text, and its values lack {column!r}: {advice}"
             )
@@ -222,19 +222,19 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
 
     # A record without a key is identified by its key field. Conversely, a null field is filled from the record key.
     key_bytes = pc.coalesce(key_bytes, as_bytes(table[column])) if key_bytes.null_count else key_bytes
-    is_missing = pc.and_(table[column].is_null(), pc.and_(keys.is_valid(), pc.invert(table[TOMBSTONE])))
+    is_missing = pc.and_(table[column].is_null(), pc.and_(record_keys.is_valid(), pc.invert(table[TOMBSTONE])))
     if not pc.any(is_missing).as_py():
         return _KeyedRows(table, key_bytes)
 
-    keys = pc.if_else(is_missing, keys, None)
-    kind = table[column].type
-    if (values := _key_as(keys, kind)) is None:
+    record_keys = pc.if_else(is_missing, record_keys, None)
+    key_type = table[column].type
+    if (values := _key_as(record_keys, key_type)) is None:
         if table_spec.options["errors"] != "null":
             raise PipelineError(
-                f"a value of topic {table_spec.topic} lacks {column!r}, and its key is not a valid {kind}: {advice}"
+                f"a value of topic {table_spec.topic} lacks {column!r}, and its key is not a valid {key_type}: {advice}"
             )
         # With `errors="null"`, convert the keys one at a time, so that only the invalid keys become null.
-        values = _each_key_as(keys, kind)
+        values = _each_key_as(record_keys, key_type)
     table = table.set_column(table.column_names.index(column), column, pc.coalesce(table[column], values))
     return _KeyedRows(table, key_bytes)
 

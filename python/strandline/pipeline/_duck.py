@@ -18,10 +18,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 
-def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table:
+def for_sql(name: str, table: pa.Table, used_columns: frozenset[str] | None) -> pa.Table:
     """Return an input table for DuckDB, and raise if two of its names differ only in case.
 
-    Nested names are checked only in the columns in `read`, or in all columns if `read` is `None`. A metadata column is
+    Nested names are checked only in `used_columns`, or in all columns if that is `None`. A metadata column is
     dropped if its name differs only in case from a value field.
     """
     name_counts = Counter(column.lower() for column in table.column_names)
@@ -29,9 +29,10 @@ def for_sql(name: str, table: pa.Table, read: frozenset[str] | None) -> pa.Table
         [column for column in table.column_names if name_counts[column.lower()] == 1 or column not in RECORD_COLUMNS]
     )
 
-    # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a name in `read`.
+    # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a used name.
     fields = [
-        field if read is None or field.name.lower() in read else field.with_type(pa.null()) for field in table.schema
+        field if used_columns is None or field.name.lower() in used_columns else field.with_type(pa.null())
+        for field in table.schema
     ]
     for first, other in alike_names(fields):
         advice = "rename one with columns=" if other in table.column_names else "exclude one with schema="

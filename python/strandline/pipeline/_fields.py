@@ -132,22 +132,22 @@ def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> G
     `fixed` is the schema of the first sample, against which new fields are counted. The result includes the reason for
     each limit that was reached.
     """
-    first_counts = {field.name: len([*paths([field])]) for field in fixed}
+    sampled_field_counts = {field.name: len([*paths([field])]) for field in fixed}
 
     def added_count(column: pa.Field) -> int:
-        return len([*paths([column])]) - first_counts.get(column.name, 0)
+        return len([*paths([column])]) - sampled_field_counts.get(column.name, 0)
 
     with_new_fields = joined(known, found, fixed)
     without_new_fields = joined(known, found, fixed, grows=False)
-    full_columns = {}
+    columns_at_limit = {}
     for old, new in zip(without_new_fields, with_new_fields, strict=False):
         if old != new and added_count(new) > MAX_ADDED:
-            full_columns[old.name] = old
+            columns_at_limit[old.name] = old
 
-    limited = pa.struct([full_columns.get(field.name, field) for field in with_new_fields])
+    limited = pa.struct([columns_at_limit.get(field.name, field) for field in with_new_fields])
     if sum(map(added_count, limited)) > MAX_ADDED_IN_ALL:
         return GrownStruct(without_new_fields, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"])
-    return GrownStruct(limited, [f"{name} has more than {MAX_ADDED} new fields" for name in full_columns])
+    return GrownStruct(limited, [f"{name} has more than {MAX_ADDED} new fields" for name in columns_at_limit])
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -224,33 +224,33 @@ def conformed(table: pa.Table, schema: pa.Schema) -> pa.Table:
     """Cast a table to a schema with the same columns."""
     for index, field in enumerate(schema):
         if field.type != table.field(index).type:
-            chunks = [_converted(chunk, field.type) for chunk in table[index].chunks]
+            chunks = [_cast_to_wider(chunk, field.type) for chunk in table[index].chunks]
             converted_field = table.field(index).with_type(field.type)
             table = table.set_column(index, converted_field, pa.chunked_array(chunks, field.type))
     return table
 
 
-def _converted(cells: Any, kind: pa.DataType) -> Any:
+def _cast_to_wider(cells: Any, target_type: pa.DataType) -> Any:
     """Cast an array to a wider type, recursively. Missing struct fields become null."""
-    if cells.type == kind:
+    if cells.type == target_type:
         return cells
     if cells.null_count == len(cells):
-        return pa.nulls(len(cells), kind)
+        return pa.nulls(len(cells), target_type)
 
-    if pa.types.is_struct(kind):
+    if pa.types.is_struct(target_type):
         children = dict(zip(cells.type.names, parts_of(cells), strict=True))
-        parts = [_converted(children.get(field.name, pa.nulls(len(cells))), field.type) for field in kind]
-        return pa.StructArray.from_arrays(parts, fields=list(kind), mask=cells.is_null())
+        parts = [_cast_to_wider(children.get(field.name, pa.nulls(len(cells))), field.type) for field in target_type]
+        return pa.StructArray.from_arrays(parts, fields=list(target_type), mask=cells.is_null())
 
-    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
+    if pa.types.is_list(target_type) or pa.types.is_large_list(target_type):
         # Copy the array, because Arrow cannot combine a null mask with the offsets of a slice.
         cells = pa.concat_arrays([cells])
-        items = _converted(cells.values, kind.value_type)
-        return type(cells).from_arrays(cells.offsets, items, type=kind, mask=cells.is_null())
+        items = _cast_to_wider(cells.values, target_type.value_type)
+        return type(cells).from_arrays(cells.offsets, items, type=target_type, mask=cells.is_null())
 
-    if is_text(kind) and (pa.types.is_nested(cells.type) or "binary" in str(cells.type)):
-        return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], kind)
-    return cells.cast(kind)
+    if is_text(target_type) and (pa.types.is_nested(cells.type) or "binary" in str(cells.type)):
+        return pa.array([None if cell is None else written(cell) for cell in cells.to_pylist()], target_type)
+    return cells.cast(target_type)
 
 
 def concat(tables: list[pa.Table]) -> pa.Table:
@@ -258,40 +258,41 @@ def concat(tables: list[pa.Table]) -> pa.Table:
     with suppress(pa.ArrowInvalid):
         return pa.concat_tables(tables)
 
-    kinds: dict[str, list[pa.DataType]] = {}
+    types_by_column: dict[str, list[pa.DataType]] = {}
     for table in tables:
         for field in table.schema:
-            kinds.setdefault(field.name, []).append(field.type)
+            types_by_column.setdefault(field.name, []).append(field.type)
 
-    for name, column_types in kinds.items():
+    for name, column_types in types_by_column.items():
         if len(distinct := dict.fromkeys(column_types)) > 1:
-            kind = reduce(joined, distinct)
+            common_type = reduce(joined, distinct)
             try:
-                kind = _lossless_type(kind, name, tables)
-                tables = [_with_type(table, name, kind) for table in tables]
+                common_type = _lossless_type(common_type, name, tables)
+                tables = [_with_type(table, name, common_type) for table in tables]
             except _NO_COMMON_TYPE:
                 tables = [_with_type(table, name, pa.string()) for table in tables]
     return pa.concat_tables(tables, promote_options="default")
 
 
-def _lossless_type(kind: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
-    """Return `kind` with string in place of each leaf type that cannot represent all of the column's values."""
-    column = pa.schema({name: kind})
-    kinds = leaf_types(column)
+def _lossless_type(common_type: pa.DataType, name: str, tables: list[pa.Table]) -> pa.DataType:
+    """Return `common_type` with string in place of each leaf type that cannot represent all of the column's values."""
+    column = pa.schema({name: common_type})
+    types_by_path = leaf_types(column)
     lossy_paths = set()
 
     for table in tables:
-        if name not in table.column_names or table[name].type == kind:
+        if name not in table.column_names or table[name].type == common_type:
             continue
         for path, cells in (leaf for chunk in table[name].chunks for leaf in leaves(chunk, (name,))):
             try:
-                _converted(cells, kinds.get(path, cells.type))
+                _cast_to_wider(cells, types_by_path.get(path, cells.type))
             except _NO_COMMON_TYPE:
                 lossy_paths.add(path)
 
     for path in sorted(lossy_paths):
         warnings.warn(
-            f"{'.'.join(path)} is read as text because {kinds[path]} cannot represent all its values", stacklevel=1
+            f"{'.'.join(path)} is read as text because {types_by_path[path]} cannot represent all its values",
+            stacklevel=1,
         )
     return retyped(column, lossy_paths, pa.string()).field(0).type
 

@@ -49,19 +49,19 @@ def upstream_statuses(windows: Windows, upstreams: Mapping[str, Upstream]) -> di
         ):
             continue
 
-        has_time = upstream.has_time
+        shares_event_time = upstream.has_time
         quiet = upstream.quiet
         if any(buffer.next_offset < upstream.end(key[1]) for key, buffer in buffers.items()):
             # The upstream pipeline counts as quiet only once all of its output has been read.
             quiet = None
 
         max_clock = max(buffer.clock for buffer in buffers.values())
-        if quiet is not None and (has_time or max_clock > NEVER):
+        if quiet is not None and (shares_event_time or max_clock > NEVER):
             # Follow the upstream's wall clock: directly if it shares our event time, and otherwise by its advance.
-            max_clock = quiet.wall_time if has_time else max_clock + quiet.wall_time - quiet.watermark
+            max_clock = quiet.wall_time if shares_event_time else max_clock + quiet.wall_time - quiet.watermark
 
         is_quiet = quiet is not None
-        status = UpstreamStatus(has_time, is_quiet, max_clock, may_follow=is_quiet and upstream.is_fresh)
+        status = UpstreamStatus(shares_event_time, is_quiet, max_clock, may_follow=is_quiet and upstream.is_fresh)
         statuses |= dict.fromkeys(buffers, status)
     return statuses
 

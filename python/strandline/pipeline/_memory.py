@@ -99,22 +99,22 @@ class StateStore:
             self._apply_result(name, call, rows, spans, result)
         return results
 
-    def with_hidden_rows(self, call: Call, empty: Tables, limit: int) -> StateSamples:
+    def with_hidden_rows(self, call: Call, empty_inputs: Tables, limit: int) -> StateSamples:
         """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
-        given = {}
+        visible_rows = {}
         with_hidden = {}
         for name, state in self.rows.items():
-            given[name] = self._rows_for_call(name, call, empty).rows
-            with_hidden[name] = given[name]
-            if self._is_keyed(name, empty):
-                seen = self._keys_and_times(name, call)
-                others = state.sample(limit)
-                is_in_call = pc.is_in(others[KEY], seen[KEY].combine_chunks())
-                is_expired = state.is_expired(others, pc.max(seen[TIME]))
+            visible_rows[name] = self._rows_for_call(name, call, empty_inputs).rows
+            with_hidden[name] = visible_rows[name]
+            if self._is_keyed(name, empty_inputs):
+                call_keys = self._keys_and_times(name, call)
+                sampled_rows = state.sample(limit)
+                is_in_call = pc.is_in(sampled_rows[KEY], call_keys[KEY].combine_chunks())
+                is_expired = state.is_expired(sampled_rows, pc.max(call_keys[TIME]))
                 with_hidden[name] = pa.concat_tables(
-                    [given[name], others.filter(pc.invert(pc.or_(is_in_call, is_expired)))]
+                    [visible_rows[name], sampled_rows.filter(pc.invert(pc.or_(is_in_call, is_expired)))]
                 )
-        return StateSamples(given, with_hidden)
+        return StateSamples(visible_rows, with_hidden)
 
     def current(self) -> Tables:
         """Return all rows that have not expired."""
@@ -163,23 +163,23 @@ class StateStore:
                 parts.append(pa.table({KEY: keys, TIME: pc.max_element_wise(times, integer(state.clock))}))
         return pa.concat_tables(parts)
 
-    def _rows_for_call(self, name: str, call: Call, empty: Tables) -> _CallState:
+    def _rows_for_call(self, name: str, call: Call, empty_inputs: Tables) -> _CallState:
         """Return the state rows that a call receives, and the call's keys."""
         state = self.rows[name]
-        is_keyed = self._is_keyed(name, empty)
-        seen = self._keys_and_times(name, call, is_keyed)
+        is_keyed = self._is_keyed(name, empty_inputs)
+        call_keys = self._keys_and_times(name, call, is_keyed)
         # Keys need deduplicating only to compute their first and last times.
-        spans = pa.table({KEY: seen[KEY] if state.ttl is None else pc.unique(seen[KEY])})
-        rows = state.get(spans[KEY] if is_keyed else None)
+        key_time_spans = pa.table({KEY: call_keys[KEY] if state.ttl is None else pc.unique(call_keys[KEY])})
+        rows = state.get(key_time_spans[KEY] if is_keyed else None)
 
         if state.ttl is not None:
             for side, order in (("first", "ascending"), ("last", "descending")):
-                ordered = seen.sort_by([(TIME, order)])
-                indices = pc.index_in(spans[KEY], ordered[KEY].combine_chunks())
-                spans = spans.append_column(side, ordered[TIME].take(indices))
-            first_times = _key_times(spans, "first", rows[KEY], state.clock)
+                ordered = call_keys.sort_by([(TIME, order)])
+                indices = pc.index_in(key_time_spans[KEY], ordered[KEY].combine_chunks())
+                key_time_spans = key_time_spans.append_column(side, ordered[TIME].take(indices))
+            first_times = _key_times(key_time_spans, "first", rows[KEY], state.clock)
             rows = rows.filter(pc.invert(state.is_expired(rows, first_times)))
-        return _CallState(rows, spans)
+        return _CallState(rows, key_time_spans)
 
     def _apply_result(self, name: str, call: Call, given: pa.Table, spans: pa.Table, result: pa.Table | None) -> None:
         """Store a call's result in a state, and advance the clock that expires its keys.
@@ -210,19 +210,23 @@ class StateStore:
     def _result_to_changes(self, name: str, result: pa.Table) -> pa.Table:
         """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
         state = self.spec.states[name]
-        what = f"the result for {name}"
+        description = f"the result for {name}"
         count = result.num_rows
 
-        marker = self.spec.tombstones_of(name)
-        is_deleted = result[marker].fill_null(FALSE) if marker in result.column_names else pa.repeat(FALSE, count)
+        tombstone_column = self.spec.tombstones_of(name)
+        is_deleted = (
+            result[tombstone_column].fill_null(FALSE)
+            if tombstone_column in result.column_names
+            else pa.repeat(FALSE, count)
+        )
         # A result with only deletions needs only the key columns.
-        needed = state.key if pc.all(is_deleted).as_py() else state.schema.names
-        if missing := [column for column in needed if column not in result.column_names]:
+        required_columns = state.key if pc.all(is_deleted).as_py() else state.schema.names
+        if missing := [column for column in required_columns if column not in result.column_names]:
             raise PipelineError(
-                f"{what} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
+                f"{description} is missing the state column {missing[0]!r}: its columns are {result.column_names}"
             )
 
-        columns = {column: self._cast_column(name, result, column, what) for column in state.schema.names}
+        columns = {column: self._cast_column(name, result, column, description) for column in state.schema.names}
         internal = {
             KEY: identities(map(columns.get, state.key)),
             TIME: pa.nulls(count, pa.int64()),

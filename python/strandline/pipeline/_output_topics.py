@@ -51,17 +51,17 @@ class OutputTopics:
     def open_all(self, saved: PipelineState) -> None:
         """Open the declared outputs, and those in the checkpoint that the query may still write."""
         spec = self._context.spec
-        saved_marks = {topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()}
-        named = spec.named_outputs()
-        for topic in named:
-            self.open(topic, saved_marks.get(topic))
+        saved_watermarks = {topic: WatermarkRecord(**fields) for topic, fields in saved.get("outputs", {}).items()}
+        declared_outputs = spec.named_outputs()
+        for topic in declared_outputs:
+            self.open(topic, saved_watermarks.get(topic))
 
-        for topic, mark in saved_marks.items():
-            if topic in named:
+        for topic, watermark in saved_watermarks.items():
+            if topic in declared_outputs:
                 continue
             # A query function can write to topics that are not declared, so reopen those. Retire any others.
             if spec.sql is None and exists(self._context.client, topic):
-                self.open(topic, mark)
+                self.open(topic, watermark)
             else:
                 self._writer.retire(topic)
 

@@ -73,26 +73,30 @@ def _as_inferred(field: pa.Field) -> pa.Field:
 
 def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
     """Mark the field, or its nested fields, if they contain fractional values."""
-    kind = field.type
+    data_type = field.type
     if (field.metadata or {}).get(b"ARROW:extension:name") == b"arrow.json":
         # Match a JSON number with a decimal point or a negative exponent.
         has_fraction = pc.any(pc.match_substring_regex(cells, r"^-?\d+(\.|[eE]-)")).as_py()
         return _marked(field, _FRACTIONS) if has_fraction else field
-    if not has(kind, pa.types.is_floating) and not has(kind, _has_scale):
+    if not has(data_type, pa.types.is_floating) and not has(data_type, _has_scale):
         return field
 
-    if pa.types.is_struct(kind):
+    if pa.types.is_struct(data_type):
         chunks = [*map(parts_of, cells.chunks)]
-        parts = (pa.chunked_array([chunk[index] for chunk in chunks], child.type) for index, child in enumerate(kind))
-        return field.with_type(pa.struct([*map(_with_fractions, kind, parts)]))
-    if pa.types.is_list(kind) or pa.types.is_large_list(kind):
-        item = _with_fractions(kind.value_field, pc.list_flatten(cells))
-        return field.with_type(pa.list_(item) if pa.types.is_list(kind) else pa.large_list(item))
+        parts = (
+            pa.chunked_array([chunk[index] for chunk in chunks], child.type) for index, child in enumerate(data_type)
+        )
+        return field.with_type(pa.struct([*map(_with_fractions, data_type, parts)]))
+    if pa.types.is_list(data_type) or pa.types.is_large_list(data_type):
+        item = _with_fractions(data_type.value_field, pc.list_flatten(cells))
+        return field.with_type(pa.list_(item) if pa.types.is_list(data_type) else pa.large_list(item))
 
-    if kind in (pa.float64(), pa.float32()):
+    if data_type in (pa.float64(), pa.float32()):
         has_fraction = pc.any(pc.less(pc.floor(cells), cells)).as_py()
     else:
-        has_fraction = any(map(_has_scale, [member.type for member in kind] if pa.types.is_union(kind) else [kind]))
+        has_fraction = any(
+            map(_has_scale, [member.type for member in data_type] if pa.types.is_union(data_type) else [data_type])
+        )
     return _marked(field, _FRACTIONS) if has_fraction else field
 
 

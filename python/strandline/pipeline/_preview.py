@@ -112,26 +112,27 @@ def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
         message = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(message)
     given = {
-        name: prepare_input(spec, name, _as_read(spec, name, to_table(frame, name))) for name, frame in frames.items()
+        name: prepare_input(spec, name, _with_reader_columns(spec, name, to_table(frame, name)))
+        for name, frame in frames.items()
     }
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
     return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
 
 
-def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
+def _with_reader_columns(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     """Give a DataFrame's rows the columns that `Reader` would produce for the equivalent records."""
     options = (spec.rows.get(name) or spec.tables[name]).options
     row_count = table.num_rows
-    main_column = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
-    named = {main_column, *(options.get("columns") or {}).values()}
+    time_or_key_column = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
+    referenced_columns = {time_or_key_column, *(options.get("columns") or {}).values()}
     is_json = options["value_format"] in (None, "auto", "json")
     fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
 
     if options["parse_dates"] and is_json and fields is None:
         table = _with_dates(table, options["parse_dates"])
-    table = _with_shadowed_fields(table, named, column_names(fields.names if fields else []))
+    table = _with_shadowed_fields(table, referenced_columns, column_names(fields.names if fields else []))
     if fields is not None:
-        kept = [*RECORD_COLUMNS, main_column] if name in spec.tables else [*RECORD_COLUMNS]
+        kept = [*RECORD_COLUMNS, time_or_key_column] if name in spec.tables else [*RECORD_COLUMNS]
         table = _with_schema(name, table, fields, kept)
 
     internal = {
@@ -142,10 +143,10 @@ def _as_read(spec: Spec, name: str, table: pa.Table) -> pa.Table:
         ERROR: pa.nulls(row_count, pa.string()),
     }
     for column, source in (("partition", PARTITION), ("offset", OFFSET)):
-        if column in named and column not in table.column_names:
+        if column in referenced_columns and column not in table.column_names:
             internal[column] = internal[source]
     if name in spec.tables:
-        internal |= {KEY: _record_keys(name, table, main_column), TOMBSTONE: pa.repeat(False, row_count)}
+        internal |= {KEY: _record_keys(name, table, time_or_key_column), TOMBSTONE: pa.repeat(False, row_count)}
 
     for column, values in internal.items():
         table = table.append_column(column, values)
@@ -204,27 +205,29 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     if reasons := _add_rows(windows, inputs):
         warnings.warn(_rejection_summary(spec, inputs, reasons), stacklevel=4)
 
-    empty = {name: table.slice(0, 0) for name, table in inputs.rows.items()}
-    whole = windows.call_with_all_rows()
+    empty_inputs = {name: table.slice(0, 0) for name, table in inputs.rows.items()}
+    full_call = windows.call_with_all_rows()
 
     def run(*calls: Call) -> Tables:
-        return replayed(spec, calls, empty, lambda piece, state: query(piece, empty, inputs.tables | state))
+        return replayed(
+            spec, calls, empty_inputs, lambda piece, state: query(piece, empty_inputs, inputs.tables | state)
+        )
 
     try:
-        results = run(whole)
+        results = run(full_call)
     except column_errors():
         # The missing column may be a field that the schema sample did not contain, so search all records for it.
         if not search_all(reader.schema for reader in inputs.readers.values()):
             raise
-        empty = {name: inputs.readers[name].empty() for name in spec.rows}
-        results = run(whole)
+        empty_inputs = {name: inputs.readers[name].empty() for name in spec.rows}
+        results = run(full_call)
 
-    pieces = slices(query, whole, CHECK_SLICES) if check else []
+    sliced_calls = slices(query, full_call, CHECK_SLICES) if check else []
     # A stateful query must run all slices in sequence, on the same state.
-    sliced = starmap(run, [pieces]) if spec.states else map(run, pieces)
-    if (problem := batching_error(spec, results, len(pieces), sliced)) is not None:
+    sliced = starmap(run, [sliced_calls]) if spec.states else map(run, sliced_calls)
+    if (problem := batching_error(spec, results, len(sliced_calls), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
-    return {topic: _as_written(spec, query, topic, table) for topic, table in results.items()}
+    return {topic: _with_output_types(spec, query, topic, table) for topic, table in results.items()}
 
 
 def _add_rows(windows: Windows, inputs: Inputs) -> Counter[str]:
@@ -255,30 +258,34 @@ def _rejection_summary(spec: Spec, inputs: Inputs, reasons: Counter[str]) -> str
     return f"{message}; send rows in event time order, or increase lateness{''.join(causes)}"
 
 
-def _as_written(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
+def _with_output_types(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
     """Cast a result to the types that would be written: its declared schema, and int64 for integer sums."""
     sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
-    kinds = {
+    written_types = {
         field.name: narrowed(field.type, sql_types[field.name]) for field in table.schema if field.name in sql_types
     }
 
     if (schema := spec.schema_of(topic)) is not None:
-        marker = spec.tombstones_of(topic)
-        values = table.filter(pc.invert(table[marker].fill_null(False))) if marker in table.column_names else table
+        tombstone_column = spec.tombstones_of(topic)
+        values = (
+            table.filter(pc.invert(table[tombstone_column].fill_null(False)))
+            if tombstone_column in table.column_names
+            else table
+        )
         values = values.select(spec.value_of(topic, table.column_names))
         if mismatch := _first_misfit(values, schema, spec.value_format):
             message = f"row {mismatch[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
             raise PipelineError(f"{message}: {mismatch[1]}")
         if has_columns(schema):
-            kinds |= {field.name: field.type for field in to_arrow(schema)}
+            written_types |= {field.name: field.type for field in to_arrow(schema)}
 
     for index, field in enumerate(table.schema):
         # A column keeps its type if the cast fails, as for a sum that overflows int64.
         with suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
             cells = table[index]
-            kind = kinds.get(field.name, field.type)
-            if pa.types.is_decimal(field.type) and pa.types.is_floating(kind):
+            written_type = written_types.get(field.name, field.type)
+            if pa.types.is_decimal(field.type) and pa.types.is_floating(written_type):
                 # Cast through strings, because a direct decimal cast does not always yield the nearest float.
                 cells = cells.cast(pa.string())
-            table = table.set_column(index, field.with_type(kind), cells.cast(kind))
+            table = table.set_column(index, field.with_type(written_type), cells.cast(written_type))
     return table

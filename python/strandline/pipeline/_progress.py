@@ -64,12 +64,12 @@ class ProgressReport:
             )
 
         reason = wait.reason if wait else None
-        closed = windows.closed or NEVER
+        closed_until = windows.closed or NEVER
         now = self._context.now()
         # A new reason or a newly closed window restarts the stall timer. A wait is an obstacle if it blocks windows
         # that the rows already received could otherwise close.
-        if reason != self._stall.reason or closed != self._stall.closed:
-            self._stall = _Stall(reason, closed, since=now)
+        if reason != self._stall.reason or closed_until != self._stall.closed:
+            self._stall = _Stall(reason, closed_until, since=now)
         elif wait and wait.is_obstacle and self._context.until is None and now >= self._stall.since + STALL_SECONDS:
             self._reporter.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self._context.until is None) else None

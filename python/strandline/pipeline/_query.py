@@ -84,7 +84,7 @@ def _with_one_type(cells: list[Any]) -> pa.Array:
     return pa.array(texts, pa.large_string())
 
 
-def _collected(frame: Any, what: str, keys: Sequence[str], value_format: str | None) -> Any:
+def _collected(frame: Any, description: str, keys: Sequence[str], value_format: str | None) -> Any:
     """Evaluate a lazy DataFrame or a relation, and turn a named pandas index into columns."""
     polars = imported("polars")
     pandas = imported("pandas")
@@ -105,7 +105,7 @@ def _collected(frame: Any, what: str, keys: Sequence[str], value_format: str | N
 
     if not hasattr(frame, "__arrow_c_stream__") and not hasattr(frame, "__arrow_c_array__"):
         message = (
-            f"{what} is {type(frame).__name__}: it must be a polars or pandas DataFrame, a pyarrow table or a "
+            f"{description} is {type(frame).__name__}: it must be a polars or pandas DataFrame, a pyarrow table or a "
             "DuckDB relation"
         )
         raise TypeError(message)
@@ -113,7 +113,7 @@ def _collected(frame: Any, what: str, keys: Sequence[str], value_format: str | N
 
 
 def to_table(
-    frame: Any, what: str, keys: Sequence[str] = (), value_format: str | None = None, is_exact: bool = False
+    frame: Any, description: str, keys: Sequence[str] = (), value_format: str | None = None, is_exact: bool = False
 ) -> pa.Table:
     """Convert any supported DataFrame to a table, as `send_table` does.
 
@@ -121,7 +121,7 @@ def to_table(
     `None` when converting an input.
     """
     polars = imported("polars")
-    frame = _collected(frame, what, keys, value_format)
+    frame = _collected(frame, description, keys, value_format)
 
     is_json = value_format in (None, "json", "json-schema")
     converted: Any
@@ -141,10 +141,10 @@ def to_table(
     table = as_table(converted)
 
     if duplicates := [name for name, count in Counter(table.column_names).items() if count > 1]:
-        raise PipelineError(f"two columns of {what} are named {duplicates[0]!r}: rename one of them")
+        raise PipelineError(f"two columns of {description} are named {duplicates[0]!r}: rename one of them")
     if missing := [name for name in keys if name not in table.column_names and (table.num_rows or is_exact)]:
         raise PipelineError(
-            f"key: {what} has no column {missing[0]!r}: its columns are {', '.join(table.column_names)}"
+            f"key: {description} has no column {missing[0]!r}: its columns are {', '.join(table.column_names)}"
         )
 
     fields = [field.with_metadata(_JSON) if field.name in json_columns else field for field in table.schema]
@@ -165,8 +165,8 @@ def _kinds(function: Callable[..., Any]) -> dict[str, str]:
     return kinds
 
 
-class _LaterDoubles(NamedTuple):
-    """A cached result of `Query._later_doubles`."""
+class _PotentialDoubles(NamedTuple):
+    """A cached result of `Query._potential_double_columns`."""
 
     input_schemas: list[pa.Schema]
     columns: set[str]
@@ -182,7 +182,7 @@ class Query:
         self._needs_window_end = False
         # The null-typed fields that had to be cast to strings for the query to succeed.
         self._paths_cast_to_text: list[Path] = []
-        self._cached_doubles = _LaterDoubles([], set())
+        self._cached_doubles = _PotentialDoubles([], set())
         self._logged_untyped_paths: set[Path] = set()
         # For each statement, the columns that it compares with a string and that are yet to be checked for dates.
         self._unchecked_comparisons: dict[str, set[Path]] = {}
@@ -282,7 +282,6 @@ class Query:
             ends = pc.add(bounds[1:], integer(spec.overlap)).cast(_instant(grid))
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
 
-        # Try without `window_end` first. If the query fails on a missing column, add it for this and all later calls.
         results = None
         may_use_end = spec.sql is None or "window_end" in spec.sql.words
         if not self._needs_window_end and spec.sessions is None:
@@ -328,27 +327,33 @@ class Query:
 
     def _run_with_retyping(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
         """Run the query. Fields that have had no value are null-typed, and are retried as strings if it fails."""
-        if not (parts := untyped.untyped_parts(inputs)):
+        if not (untyped_paths := untyped.untyped_parts(inputs)):
             return self._results_to_tables(self._run(inputs))
 
-        self._log_untyped_columns(inputs, parts)
-        has_texts = False
+        self._log_untyped_columns(inputs, untyped_paths)
+        was_cast_to_text = False
         try:
             results = self._results_to_tables(self._run(inputs))
         except self._retyping_errors() as error:
-            if (retried := self._with_fewest_texts(inputs, parts)) is None:
+            if (retried := self._retry_with_text_casts(inputs, untyped_paths)) is None:
                 if isinstance(error, column_errors()):
-                    error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(parts)]  # type: ignore[attr-defined]
+                    error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(untyped_paths)]  # type: ignore[attr-defined]
                 raise
             results = retried
-            has_texts = True
-        return self._without_guessed_types(results, inputs, parts, has_texts)
+            was_cast_to_text = True
+        return self._without_guessed_types(results, inputs, untyped_paths, was_cast_to_text)
 
     def _without_guessed_types(
-        self, results: dict[str, pa.Table], inputs: dict[str, pa.Table], parts: list[Path], has_texts: bool
+        self,
+        results: dict[str, pa.Table],
+        inputs: dict[str, pa.Table],
+        untyped_paths: list[Path],
+        was_cast_to_text: bool,
     ) -> dict[str, pa.Table]:
-        """Keep the types that were guessed for the null-typed `parts` out of the results' registered schemas."""
-        typed = {name for table in inputs.values() for name in table.column_names} - {path[1] for path in parts}
+        """Keep the types that were guessed for null-typed fields out of the results' registered schemas."""
+        typed_columns = {name for table in inputs.values() for name in table.column_names} - {
+            path[1] for path in untyped_paths
+        }
         for topic, table in results.items():
             # Plain JSON has no registered schema.
             if (value_format := self.spec.inferred_format(topic)) == "json":
@@ -356,22 +361,24 @@ class Query:
 
             # Find the result columns whose types are only guesses. SQL can be rerun with other types to identify them.
             if self.spec.sql is None or self.has_side_effects or value_format == "json-schema":
-                names = untyped.default_types(
-                    table, parts, "pandas" in self.frame_kinds.values() and value_format == "avro"
+                guessed_columns = untyped.default_types(
+                    table, untyped_paths, "pandas" in self.frame_kinds.values() and value_format == "avro"
                 )
             else:
-                doubles = self._later_doubles(
-                    inputs, parts, self._paths_cast_to_text if has_texts else [], self.spec.sql.words
+                doubles = self._potential_double_columns(
+                    inputs, untyped_paths, self._paths_cast_to_text if was_cast_to_text else [], self.spec.sql.words
                 )
-                names = {field.name for field in table.schema if field.name in doubles and field.type != pa.float64()}
+                guessed_columns = {
+                    field.name for field in table.schema if field.name in doubles and field.type != pa.float64()
+                }
 
-            plain = untyped.without_types(table, names, has_texts, typed)
-            plain = untyped.without_decimals(plain, names - self.spec.key_names())
-            results[topic] = with_placeholders(plain) if value_format == "protobuf" else plain
+            untyped_table = untyped.without_types(table, guessed_columns, was_cast_to_text, typed_columns)
+            untyped_table = untyped.without_decimals(untyped_table, guessed_columns - self.spec.key_names())
+            results[topic] = with_placeholders(untyped_table) if value_format == "protobuf" else untyped_table
         return results
 
-    def _later_doubles(
-        self, inputs: untyped.Tables, parts: list[Path], texts: list[Path], words: Container[str]
+    def _potential_double_columns(
+        self, inputs: untyped.Tables, untyped_paths: list[Path], text_paths: list[Path], sql_words: Container[str]
     ) -> set[str]:
         """Return the SQL result columns that become doubles once a null-typed field gets fractional values.
 
@@ -380,18 +387,18 @@ class Query:
         """
         schemas = [table.schema for table in inputs.values()]
         if schemas != self._cached_doubles.input_schemas:
-            names = set()
+            double_columns = set()
             empty = {name: table[:0] for name, table in inputs.items()}
-            empty = untyped.with_type(empty, [*{*texts} & {*parts}], pa.string())
-            named = [path for path in parts if path[-1].lower() in words]
+            empty = untyped.with_type(empty, [*{*text_paths} & {*untyped_paths}], pa.string())
+            referenced_paths = [path for path in untyped_paths if path[-1].lower() in sql_words]
 
-            for part, kind in product(named, (pa.float64(), pa.list_(pa.float64()))):
+            for trial_path, trial_type in product(referenced_paths, (pa.float64(), pa.list_(pa.float64()))):
                 # Ignore failures, since the query may not accept numbers or empty inputs.
                 with suppress(sys.modules["duckdb"].Error, PipelineError, pa.ArrowException, OSError):
-                    result = self._run(untyped.with_type(empty, [part], kind))
+                    result = self._run(untyped.with_type(empty, [trial_path], trial_type))
                     for table in result.values() if isinstance(result, dict) else [result]:
-                        names |= {field.name for field in table.schema if field.type == pa.float64()}
-            self._cached_doubles = _LaterDoubles(schemas, names)
+                        double_columns |= {field.name for field in table.schema if field.type == pa.float64()}
+            self._cached_doubles = _PotentialDoubles(schemas, double_columns)
         return self._cached_doubles.columns
 
     def _log_untyped_columns(self, inputs: dict[str, pa.Table], parts: list[Path]) -> None:
@@ -411,7 +418,7 @@ class Query:
         function_errors = (Exception, *([polars.exceptions.PanicException] if polars else []))
         return function_errors if self.spec.sql is None else column_errors()
 
-    def _with_fewest_texts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
+    def _retry_with_text_casts(self, inputs: dict[str, pa.Table], parts: list[Path]) -> dict[str, pa.Table] | None:
         """Retry the query, casting as few null-typed fields to strings as possible. Return `None` if it still fails."""
 
         def attempt(texts: list[Path]) -> dict[str, pa.Table] | None:
@@ -430,7 +437,7 @@ class Query:
     def _results_to_tables(self, results: Any) -> dict[str, pa.Table]:
         """Validate the query's return value, and convert it to an Arrow table for each output topic."""
         spec = self.spec
-        is_exact = spec.sql is not None or not isinstance(results, Mapping)
+        has_fixed_outputs = spec.sql is not None or not isinstance(results, Mapping)
         if not isinstance(results, Mapping):
             results = {spec.output or NO_TOPIC: results}
 
@@ -442,10 +449,12 @@ class Query:
         tables = {}
         for topic, frame in results.items():
             if frame is not None:
-                what = f"the result for {topic}" if topic else "the result"
+                description = f"the result for {topic}" if topic else "the result"
                 value_format = spec.inferred_format(topic)
-                tables[topic] = to_table(frame, what, spec.keys_of(topic), value_format, is_exact=spec.sql is not None)
-        _check_tombstones(spec, tables, is_exact)
+                tables[topic] = to_table(
+                    frame, description, spec.keys_of(topic), value_format, is_exact=spec.sql is not None
+                )
+        _check_tombstones(spec, tables, has_fixed_outputs)
         return tables
 
     def _run(self, inputs: dict[str, pa.Table]) -> Any:
@@ -465,8 +474,8 @@ class Query:
             zone = self.spec.grid.zone if self.spec.grid is not None else None
             self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
 
-        kinds = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
-        forbids_attached_writes = "ATTACH" in kinds and "TRANSACTION" not in kinds
+        statement_types = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
+        forbids_attached_writes = "ATTACH" in statement_types and "TRANSACTION" not in statement_types
         # Use a transaction, so that objects that the SQL creates, such as macros, do not persist into the next call.
         self._connection.begin()
         try:
@@ -516,20 +525,22 @@ class Query:
     def _sort_result(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by time, so that the row order does not depend on the number of windows per call."""
         unsortable = (pa.types.is_null, pa.types.is_nested, pa.types.is_dictionary, pa.types.is_interval)
-        bounds = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
-        named = [column for column in (*bounds, *self.spec.time_names()) if column in table.column_names]
-        leading = [column for column in named if not any(is_kind(table[column].type) for is_kind in unsortable)]
+        window_columns = ["window_start"] if self.spec.sessions is None else ["window_end", "window_start"]
+        time_columns = [column for column in (*window_columns, *self.spec.time_names()) if column in table.column_names]
+        primary_sort_columns = [
+            column for column in time_columns if not any(is_kind(table[column].type) for is_kind in unsortable)
+        ]
         temporal = [
             field.name for field in table.schema if pa.types.is_timestamp(field.type) or pa.types.is_date(field.type)
         ]
 
         statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
         is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
-        if not leading and table.num_rows > 1:
+        if not primary_sort_columns and table.num_rows > 1:
             # The query may have renamed its time column, so look for it among the temporal columns.
-            leading = _renamed_time(table, temporal, call, grid, is_ordered)[:1]
+            primary_sort_columns = _guess_time_columns(table, temporal, call, grid, is_ordered)[:1]
         # Other temporal columns break ties, unless the query's own ORDER BY already does.
-        columns = [*dict.fromkeys(leading if is_ordered else leading + temporal)]
+        columns = [*dict.fromkeys(primary_sort_columns if is_ordered else primary_sort_columns + temporal)]
         return table.sort_by(_ascending(columns)) if columns else table
 
 
@@ -558,17 +569,17 @@ def _column_at(table: pa.Table, name: Path) -> Any:
     return None
 
 
-def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) -> None:
+def _check_tombstones(spec: Spec, results: dict[str, pa.Table], has_fixed_outputs: bool) -> None:
     """Validate the `tombstones` column of each result.
 
-    `is_exact` means that the set of results is the same in every call, so one of them must contain the column.
+    `has_fixed_outputs` means that the set of results is the same in every call, so one of them must contain the column.
     """
     checked_results = {name: table for name, table in results.items() if table.num_rows or spec.sql is not None}
     configured_markers = {name: marker for name in checked_results if (marker := spec.tombstones_of(name)) is not None}
     present_markers = {
         name: marker for name, marker in configured_markers.items() if marker in checked_results[name].column_names
     }
-    if is_exact and configured_markers and not present_markers:
+    if has_fixed_outputs and configured_markers and not present_markers:
         missing = next(iter(configured_markers.values()))
         raise PipelineError(f"tombstones: no result of pipeline {spec.name!r} has a column {missing!r}")
 
@@ -582,7 +593,7 @@ def _check_tombstones(spec: Spec, results: dict[str, pa.Table], is_exact: bool) 
             raise PipelineError(f"tombstones: a tombstone deletes a key, but topic {name} has no key=")
 
 
-def _renamed_time(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
+def _guess_time_columns(table: pa.Table, stamps: list[str], call: Call, grid: Grid, is_ordered: bool) -> list[str]:
     """Guess the time columns to sort by, for a result that has neither `window_start` nor an input's time column."""
     numbers = [field.name for field in table.schema if field.type == pa.int64()]
     times = {column: millis_of(table[column]) for column in stamps + numbers}

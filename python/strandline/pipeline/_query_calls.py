@@ -66,7 +66,7 @@ class QueryCalls:
         empty = {name: self._readers[name].empty() for name in self._spec.rows}
         written = []
         for piece in self._state_store.pieces(call, empty):
-            written += self._run_piece(piece, failure_note)
+            written += self._run_call(piece, failure_note)
 
         for topic, table in written:
             note_key(self.key_forms, topic, table, self._spec.key_of(topic))
@@ -74,31 +74,31 @@ class QueryCalls:
                 mark.note(table, Call({}, call.start, call.end + self._spec.overlap), self._spec.time_names())
         return written
 
-    def _run_piece(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
+    def _run_call(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
         """Run the query on one call's rows, update the states, and return the non-empty results by topic."""
-        empty = {name: self._readers[name].empty() for name in self._spec.rows}
+        empty_inputs = {name: self._readers[name].empty() for name in self._spec.rows}
         tables = {name: table.update(self.table_ends(name)) for name, table in self._tables.items()}
 
         def run(piece: Call, state: dict[str, pa.Table]) -> dict[str, pa.Table]:
-            return self._context.query(piece, empty, tables | state)
+            return self._context.query(piece, empty_inputs, tables | state)
 
         def run_checked(state: dict[str, pa.Table]) -> dict[str, pa.Table]:
             piece_results = run(call, state)
             # Check here, before the results are applied to the state.
-            self.batching_check.check_hidden(call, empty, self._state_store, run)
+            self.batching_check.check_hidden(call, empty_inputs, self._state_store, run)
             return piece_results
 
         try:
-            if NO_TOPIC in (results := self._state_store.call(call, empty, run_checked)):
+            if NO_TOPIC in (results := self._state_store.call(call, empty_inputs, run_checked)):
                 raise self._spec.needs_output()
         except BaseException as error:
             # The missing column may be a field that the schema sample did not contain. Search all records, and retry.
             if isinstance(error, column_errors()) and search_all(reader.schema for reader in self._readers.values()):
-                return self._run_piece(call, failure_note)
+                return self._run_call(call, failure_note)
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
 
-        self.batching_check.check(call, results, empty, run)
+        self.batching_check.check(call, results, empty_inputs, run)
         self.has_called_query = True
         self._has_tried_query = True
         return [(topic, table) for topic, table in results.items() if table.num_rows]

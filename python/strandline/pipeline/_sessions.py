@@ -127,7 +127,7 @@ class SessionWindows(Windows):
         if end <= (NEVER if self.closed is None else self.closed):
             return
 
-        # A cut is where `longest` split a session. Cuts are saved because a restart cannot recompute them.
+        # A cut is where `longest` split a session. A restart needs it to drop the rows before the cut.
         call = self._take_closed_sessions(end, saves_cuts=True)
         self.cuts.advance(end)
         self.closed = end
@@ -164,7 +164,7 @@ class SessionWindows(Windows):
     def _take_closed_sessions(self, end: int, *, saves_cuts: bool = False) -> Call:
         """Remove and return the rows of the sessions that end at or before `end`.
 
-        With `saves_cuts`, also record where the `longest` limit split a session, which a restart cannot recompute.
+        With `saves_cuts`, also record where `longest` split a session, so that a restart can drop earlier rows.
         """
         oldest_time = self._buffered_times().lowest
         shortest_session = min(self.rule.gap, self.rule.longest or self.rule.gap)

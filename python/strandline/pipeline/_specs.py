@@ -46,13 +46,13 @@ def grid_of(window: object, zone: object) -> Grid | None:
     if isinstance(window, str) and (match := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
         # Calendar windows vary in length, so the grid's size is only approximate. A year is 12 months.
         months = int(match[1]) * (1 if match[2] else 12)
-        return Grid(months * 31 * DAY, months, name)
+        return Grid(size=months * 31 * DAY, months=months, zone=name)
 
     size = None if window is None else millis("window", window, is_exact=True)
     if name is not None and (size is None or size % DAY):
         message = f'window is {window!r}: with a zone it must be whole days, weeks or months, such as "1d" or "1mo"'
         raise ValueError(message)
-    return None if size is None else Grid(size, 0, name)
+    return None if size is None else Grid(size, months=0, zone=name)
 
 
 def windows_of_arguments(window: object, every: object, zone: object) -> dict[str, Any]:

@@ -39,13 +39,21 @@ def parsed(text: str) -> Sql:
         except duckdb.Error:
             statements = []
         reads_windows = "windows" in words and _reads_windows(duckdb, connection, [query for _, query in statements])
-        last = _tree(duckdb, connection, statements[-1][1]) if statements else {}
+        last_tree = _tree(duckdb, connection, statements[-1][1]) if statements else {}
 
-    is_ordered = any(modifier["type"] == "ORDER_MODIFIER" for modifier in last.get("modifiers", ()))
-    kinds = [kind for kind, _ in statements]
+    is_ordered = any(modifier["type"] == "ORDER_MODIFIER" for modifier in last_tree.get("modifiers", ()))
+    statement_types = [kind for kind, _ in statements]
     # The columns that the SQL reads are known only for a single SELECT without a pivot.
-    is_plain = kinds == ["SELECT"] and words.isdisjoint({"pivot", "unpivot", "pivot_wider", "pivot_longer"})
-    return Sql(words, frozenset(kinds), reads_windows, is_ordered, syntax.columns(last) if is_plain and last else None)
+    is_single_select = statement_types == ["SELECT"] and words.isdisjoint(
+        {"pivot", "unpivot", "pivot_wider", "pivot_longer"}
+    )
+    return Sql(
+        words,
+        frozenset(statement_types),
+        reads_windows,
+        is_ordered,
+        syntax.columns(last_tree) if is_single_select and last_tree else None,
+    )
 
 
 def _reads_windows(duckdb: Any, connection: Any, statements: list[str]) -> bool:

@@ -169,9 +169,11 @@ def first_ranges(
         ranges = {}
         for name, rows in spec.rows.items():
             # An input that was added after the reset has no saved offsets.
-            firsts = saved["starts"].get(rows.topic, {})
-            bounds = readers[name].bounds("earliest" if firsts else spec.start, end)
-            ranges[name] = {index: (firsts.get(str(index), first), last) for index, (first, last) in bounds.items()}
+            saved_offsets = saved["starts"].get(rows.topic, {})
+            bounds = readers[name].bounds("earliest" if saved_offsets else spec.start, end)
+            ranges[name] = {
+                index: (saved_offsets.get(str(index), first), last) for index, (first, last) in bounds.items()
+            }
 
     _warn_of_skipped(spec, readers, start, ranges)
     return FirstRanges(start, ranges)

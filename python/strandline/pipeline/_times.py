@@ -48,12 +48,12 @@ def as_dates(cells: Any) -> Any:
     if not len(first):
         return None
 
-    stamps = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
-    for kind in [pa.date32(), *stamps]:
+    timestamp_types = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
+    for candidate_type in [pa.date32(), *timestamp_types]:
         # Try one value first, because a cast that fails for every value is slow.
         with suppress(pa.ArrowInvalid):
-            first.cast(kind)
-            return texts.cast(kind)
+            first.cast(candidate_type)
+            return texts.cast(candidate_type)
     return None
 
 

@@ -48,29 +48,29 @@ class TextCasts(NamedTuple):
     results: Tables
 
 
-def fewest_texts(parts: list[Path], attempt: Callable[[list[Path]], Tables | None]) -> TextCasts | None:
+def fewest_texts(untyped_paths: list[Path], attempt: Callable[[list[Path]], Tables | None]) -> TextCasts | None:
     """Find a minimal set of fields that the query needs as strings. Return `None` if every attempt fails."""
     # A path starts with its input and column. Try casting all fields, and then one column's fields at a time.
-    columns: dict[Path, list[Path]] = {}
-    for path in parts:
-        columns.setdefault(path[:2], []).append(path)
+    paths_by_column: dict[Path, list[Path]] = {}
+    for path in untyped_paths:
+        paths_by_column.setdefault(path[:2], []).append(path)
 
-    for texts in [parts, *(columns.values() if len(columns) > 1 else ())]:
-        if (results := attempt(texts)) is not None:
+    for text_paths in [untyped_paths, *(paths_by_column.values() if len(paths_by_column) > 1 else ())]:
+        if (results := attempt(text_paths)) is not None:
             break
     else:
         return None
 
     # A struct may have many null-typed fields, so eliminate them by bisection.
-    pending = [texts]
+    pending = [text_paths]
     while pending:
         group = pending.pop()
-        if (fewer := sorted({*texts} - {*group})) and (fewer_results := attempt(fewer)) is not None:
-            texts = fewer
+        if (fewer := sorted({*text_paths} - {*group})) and (fewer_results := attempt(fewer)) is not None:
+            text_paths = fewer
             results = fewer_results
         elif len(group) > 1:
             pending += [group[len(group) // 2 :], group[: len(group) // 2]]
-    return TextCasts(texts, results)
+    return TextCasts(text_paths, results)
 
 
 def default_types(result: pa.Table, parts: list[Path], has_nan: bool) -> set[str]:

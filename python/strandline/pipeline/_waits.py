@@ -26,19 +26,21 @@ def describe_wait(
     windows: Windows,
     upstream_status: Mapping[PartitionId, UpstreamStatus],
     upstreams: Mapping[str, Upstream],
-    read: Collection[PartitionId],
+    fully_read: Collection[PartitionId],
     drained: Collection[PartitionId],
 ) -> Wait | None:
     """Return what the slowest partition is waiting for, if anything.
 
-    Partitions in `read` have no unread committed records. Partitions in `drained` have no unread records at all.
+    Partitions in `fully_read` have no unread committed records. Partitions in `drained` have no unread records at all.
     """
     if not windows.waiting:
         return None
 
-    limits = {key: windows.closable_end(key[0], buffer.effective_clock) for key, buffer in windows.buffers.items()}
-    slowest = min(limits, key=lambda key: (limits[key], key))
-    if slowest not in read:
+    closable_ends = {
+        key: windows.closable_end(key[0], buffer.effective_clock) for key, buffer in windows.buffers.items()
+    }
+    slowest = min(closable_ends, key=lambda key: (closable_ends[key], key))
+    if slowest not in fully_read:
         return None
 
     spec = windows.spec
@@ -54,7 +56,7 @@ def describe_wait(
         remedy = "it is aborted after its producer's transaction_timeout_ms"
         return Wait(f"an open transaction in {topic}-{partition}: {remedy}", is_obstacle=True)
 
-    is_behind = max(limits.values()) > limits[slowest]
+    is_behind = max(closable_ends.values()) > closable_ends[slowest]
     remedy = 'set idle=, or use run(until="end")'
     if spec.idle is not None:
         remedy = f"idle= ends the wait after {spec.idle / 1000:g} s without rows"

@@ -163,15 +163,15 @@ class Upstream:
             self._marks_by_writer.pop(name, None)
             return
 
-        mark = WatermarkRecord(**record)
+        watermark = WatermarkRecord(**record)
         history = self._marks_by_writer.get(name, [])
         # A different `began` offset means that the writer has started over, so its earlier watermarks are void.
-        if history and history[-1].began != mark.began:
+        if history and history[-1].began != watermark.began:
             history = []
-        elif history and history[-1].ends == mark.ends:
+        elif history and history[-1].ends == watermark.ends:
             # A watermark replaces the previous one if the output offsets have not changed.
             history.pop()
-        history.append(mark)
+        history.append(watermark)
 
         self._marks_by_writer[name] = history
         self._latest_offsets[name] = offset

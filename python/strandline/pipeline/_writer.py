@@ -176,15 +176,18 @@ class MicroBatchWriter(StateLog[PipelineState]):
             self.send_text(topic_of(topic), cleared.KEY, cleared.value(self.client.topic(topic).scan()._native))
 
     def _send_result(self, topic: str, table: pa.Table) -> None:
+        """Send a result's rows to its topic. Rows that are marked in the `tombstones` column delete their keys."""
         spec = self.spec
-        marker = spec.tombstones_of(topic)
-        if marker not in table.column_names:
-            marker = None
+        tombstone_column = spec.tombstones_of(topic)
+        if tombstone_column not in table.column_names:
+            tombstone_column = None
 
         keys = spec.keys_of(topic)
-        if marker is not None and pc.all(table[marker].fill_null(FALSE)).as_py():
+        if tombstone_column is not None and pc.all(table[tombstone_column].fill_null(FALSE)).as_py():
             # A result with only tombstones may have only key columns, so do not derive the topic's schema from it.
-            self.send(topic, table.select([*keys, marker]), key=spec.key_of(topic), tombstones=marker)
+            self.send(
+                topic, table.select([*keys, tombstone_column]), key=spec.key_of(topic), tombstones=tombstone_column
+            )
             return
 
         warn_of_float_keys(table, keys)
@@ -195,5 +198,5 @@ class MicroBatchWriter(StateLog[PipelineState]):
             value=spec.value_of(topic, table.column_names),
             value_format=spec.value_format,
             schema=spec.schema_of(topic),
-            tombstones=marker,
+            tombstones=tombstone_column,
         )

@@ -210,18 +210,18 @@ def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
     )
 
 
-def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Table:
+def _table(db: Connection, spec: CaptureSpec, given_name: str, rows: list[Any]) -> Table:
     """Build a `Table` from the result of the `_TABLE` query, or raise if the table cannot be captured."""
     if not rows:
-        raise cannot_capture(spec, f"table {given} does not exist. If it was dropped or renamed, change tables=")
+        raise cannot_capture(spec, f"table {given_name} does not exist. If it was dropped or renamed, change tables=")
     [(catalog_entry,)] = rows
 
     options = catalog_entry["publication"] or {}
     # PostgreSQL 18 and later publish generated columns, unless the publication's `pubgencols` is "n" (none).
     sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
-    columns = [_column(attribute, spec.tables[given], sends_generated) for attribute in catalog_entry["columns"]]
-    if problem := _problem(db, spec, catalog_entry, columns, spec.tables[given]):
-        raise cannot_capture(spec, f"table {given} {problem}")
+    columns = [_column(attribute, spec.tables[given_name], sends_generated) for attribute in catalog_entry["columns"]]
+    if problem := _problem(db, spec, catalog_entry, columns, spec.tables[given_name]):
+        raise cannot_capture(spec, f"table {given_name} {problem}")
 
     # The shape identifies each partition's storage and the publication's entries, so that a rewrite or a
     # publication change is detected.
@@ -232,19 +232,19 @@ def _table(db: Connection, spec: CaptureSpec, given: str, rows: list[Any]) -> Ta
     )
 
     return Table(
-        given_name=given,
+        given_name=given_name,
         oid=catalog_entry["oid"],
         schema=catalog_entry["schema"],
         name=catalog_entry["name"],
         topic=topic_of(spec.name, f"{catalog_entry['schema']}.{catalog_entry['name']}"),
         key=catalog_entry["key"],
-        selected_columns=spec.tables[given],
+        selected_columns=spec.tables[given_name],
         shape=shape,
         is_partitioned=catalog_entry["kind"] == "p",
         backfilled_columns=catalog_entry["filled"],
         children=dict(catalog_entry["children"]),
-        publication_problem=_unpublished(spec, catalog_entry),
-        read_problem=_unreadable(db, catalog_entry),
+        publication_problem=_publication_problem(spec, catalog_entry),
+        read_problem=_read_problem(db, catalog_entry),
     )
 
 
@@ -258,7 +258,11 @@ def _column(attribute: list[Any], chosen: list[str] | None, sends_generated: boo
 
 
 def _problem(
-    db: Connection, spec: CaptureSpec, catalog_entry: dict[str, Any], columns: list[Column], chosen: list[str] | None
+    db: Connection,
+    spec: CaptureSpec,
+    catalog_entry: dict[str, Any],
+    columns: list[Column],
+    selected_columns: list[str] | None,
 ) -> str | None:
     """Return why a table cannot be captured, including the SQL statement that fixes it."""
     if problem := _storage_problem(db, catalog_entry):
@@ -283,7 +287,7 @@ def _problem(
         return f"has the key {', '.join(key)}, which must be among its captured columns"
 
     names = {column.name for column in columns}
-    if missing := [name for name in chosen or () if name not in names]:
+    if missing := [name for name in selected_columns or () if name not in names]:
         return f"has no column {missing[0]!r}. If it was dropped or renamed, change tables="
     return None
 
@@ -323,7 +327,7 @@ def _replica_identity_problem(catalog_entry: dict[str, Any]) -> str | None:
     return None
 
 
-def _unpublished(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None:
+def _publication_problem(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None:
     """Return why the publication misses changes to a table, including the fix, or `None` if it covers them all."""
     name = quoted(catalog_entry["schema"], catalog_entry["name"])
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
@@ -348,7 +352,7 @@ def _unpublished(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None
     return None
 
 
-def _unreadable(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
+def _read_problem(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
     role = quoted(db.info.user)
     if not catalog_entry["is_readable"]:
         table = quoted(catalog_entry["schema"], catalog_entry["name"])

@@ -101,7 +101,7 @@ class Decoder:
         self._buffered_bytes = 0
         self._has_flushed = False
         # Whether the server is waiting for its LSN to be confirmed, as it does before a shutdown.
-        self.is_urgent = False
+        self.is_reply_requested = False
 
     @property
     def has_changes(self) -> bool:
@@ -110,37 +110,37 @@ class Decoder:
 
     def read(self, wait: float, *, stops_at_commit: bool) -> bool:
         """Decode the messages that arrive within `wait` seconds, and return whether there were any."""
-        kind = None
+        message_type = None
         for message in self._stream.messages(wait):
             # Any message other than a keepalive wraps a pgoutput message, whose first byte is its type.
-            kind = _KEEPALIVE if message[0] == _KEEPALIVE else message[replication.START]
+            message_type = _KEEPALIVE if message[0] == _KEEPALIVE else message[replication.START]
 
             if self.origin is None:
                 # No transaction is open.
-                if kind == _KEEPALIVE:
-                    lsn, is_urgent = replication.keepalive(message)
+                if message_type == _KEEPALIVE:
+                    lsn, is_reply_requested = replication.keepalive(message)
                     self.decoded_lsn = max(self.decoded_lsn, lsn)
-                    self.is_urgent |= is_urgent
-                elif kind == _BEGIN:
+                    self.is_reply_requested |= is_reply_requested
+                elif message_type == _BEGIN:
                     lsn, millis = replication.begin(message)
                     if self._end_lsn is not None and lsn >= self._end_lsn:
                         # Transactions arrive in commit order, so all those before the end have been decoded.
                         self.decoded_lsn = self._end_lsn
                         break
                     self.origin = events.origin(lsn, millis)
-            elif kind in (_INSERT, _UPDATE, _DELETE):
-                self._buffer_change(kind, message, self.origin)
-            elif kind == _COMMIT:
+            elif message_type in (_INSERT, _UPDATE, _DELETE):
+                self._buffer_change(message_type, message, self.origin)
+            elif message_type == _COMMIT:
                 self.origin = None
                 self.decoded_lsn = replication.commit(message)
                 if stops_at_commit:
                     break
-            elif kind == _RELATION:
+            elif message_type == _RELATION:
                 self._store_relation(replication.relation(message))
-            elif kind == _TRUNCATE:
+            elif message_type == _TRUNCATE:
                 self._truncate(replication.truncated(message), self.origin)
 
-        return kind is not None
+        return message_type is not None
 
     def _buffer_change(self, kind: int, message: bytes, origin: events.Origin) -> None:
         """Buffer an Insert, Update or Delete message, unless its table skips the transaction."""
@@ -173,7 +173,7 @@ class Decoder:
             read.file.commit()
 
         self.committed_lsn = self.decoded_lsn
-        self._has_flushed = self.is_urgent = False
+        self._has_flushed = self.is_reply_requested = False
         self._stream.confirmed_lsn = self._writer.lsn
         self._stream.reply()
 
@@ -220,7 +220,7 @@ class Decoder:
 
         Returns `None` if the change is skipped. Raises `NeedsReread` if the stream alone cannot keep the topic in sync.
         """
-        partition = self._partition_relations.pop(oid, None)
+        partition_relation = self._partition_relations.pop(oid, None)
         table = self.tables.get(oid)
         if table is None or self._should_skip(table, lsn):
             return None
@@ -228,18 +228,18 @@ class Decoder:
         relation = self._relations[oid]
         table, was_locked = self._current_definition(table)
         # Unless the locked catalog entry matches the Relation message, a schema change may have altered rows.
-        may_have_migrated = not was_locked or not _is_described_by(table, relation, partition)
-        row_format = _row_format(table, relation, partition)
+        may_have_migrated = not was_locked or not _is_described_by(table, relation, partition_relation)
+        row_format = _row_format(table, relation, partition_relation)
 
-        read = self._reads.get(table.title)
-        if read is None:
+        snapshot_read = self._reads.get(table.title)
+        if snapshot_read is None:
             has_same_rows = self._writer.follow_shape(table)
             if may_have_migrated or not has_same_rows or not row_format.is_usable:
                 raise NeedsReread([table])
         else:
             # The table is already being read, so restart that read instead of requesting another.
-            read.adopt_definition(table, is_doubtful=may_have_migrated)
-            self._hold_incompatible_changes(read, row_format)
+            snapshot_read.adopt_definition(table, may_have_changed_rows=may_have_migrated)
+            self._hold_incompatible_changes(snapshot_read, row_format)
             # A restart resets the read's marker, so a read that holds back changes now supplies this row itself.
             if self._should_skip(table, lsn):
                 return None

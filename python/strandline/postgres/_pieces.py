@@ -64,7 +64,7 @@ class Pieces:
     def read(self, table: Table) -> Piece:
         """Read the next piece. Raises one of `catalog.LOCK_ERRORS` if the table cannot be locked.
 
-        A piece is a range of row slots (`ctid` values). A result without rows means that the piece must be retried.
+        A piece is a range of row slots (`ctid` values). If `rows` is `None`, the piece must be retried.
         """
         try:
             described, [(table_bytes,)] = catalog.describe_locked(self._db, self._spec, table, *self._statements(table))

@@ -96,10 +96,10 @@ def cautions(db: Connection, spec: SinkSpec, target: Target) -> Iterator[str]:
         yield f"will stop at a record for which its role lacks a permission: run {'; '.join(statements)}"
 
     foreign_keys = db.execute(_FOREIGN_KEYS, [target.oid]).fetchall()
-    for name, owner, other_oid, other, state, is_readable in foreign_keys:
+    for name, owner, other_oid, other_table, state_table, is_readable in foreign_keys:
         # Warn if another sink writes the table at the other end, or if its checkpoint table is unreadable.
-        if not is_readable or one(db, f"SELECT 1 FROM {state} WHERE table_oid = $1", other_oid):
-            problem = f"may stop permanently at the foreign key {name} between {table} and {other}"
+        if not is_readable or one(db, f"SELECT 1 FROM {state_table} WHERE table_oid = $1", other_oid):
+            problem = f"may stop permanently at the foreign key {name} between {table} and {other_table}"
             reason = "sinks do not write rows in dependency order"
             yield f"{problem}, because {reason}: run ALTER TABLE {owner} DROP CONSTRAINT {quoted(name)}"
 

@@ -82,7 +82,7 @@ class Read:
         return self._saved_table["spelling"] is None
 
     @property
-    def can_follow(self) -> bool:
+    def accepts_changes(self) -> bool:
         """Whether the read is ready to accept changes from the stream."""
         return self.is_loaded or self.is_held
 
@@ -98,11 +98,11 @@ class Read:
         self.file.commit()
         return can_continue
 
-    def adopt_definition(self, table: Table, *, is_doubtful: bool = False) -> None:
+    def adopt_definition(self, table: Table, *, may_have_changed_rows: bool = False) -> None:
         """Adopt a new table definition, and restart the read if the table's rows may have changed."""
         has_same_rows = self._writer.follow_shape(table)
         self.table = table
-        if is_doubtful or not has_same_rows:
+        if may_have_changed_rows or not has_same_rows:
             self._saved_table["shape"] = table.shape
             self._restart_read()
 
@@ -198,27 +198,27 @@ class Read:
 
         A row that changes after the marker comes from the stream instead of the table. Yields `False` while waiting.
         """
-        since = monotonic()
+        waiting_since = monotonic()
         while True:
             try:
                 self.table = catalog.describe_locked(self._db, self._context.spec, self.table).table
                 break
             except catalog.LOCK_ERRORS:
-                yield self._wait_for_lock(since)
+                yield self._wait_for_lock(waiting_since)
 
         self._writer.follow_shape(self.table)
         self._saved_table["shape"] = self.table.shape
         self._writer.commit()
 
         self.first_marker_lsn = source.flushed_end(self._db)
-        writers = source.writers(self._db, self.table)
+        open_transactions = source.writers(self._db, self.table)
         yield from self._await_stream(self.first_marker_lsn)
 
         # A commit may be in the WAL but not yet visible, so wait for the transactions that wrote to the table.
-        while writers := self._remaining_writers(writers):
-            pid = next(iter(writers.values()))
+        while open_transactions := self._remaining_writers(open_transactions):
+            pid = next(iter(open_transactions.values()))
             yield self._schedule_retry(
-                since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}"
+                waiting_since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}"
             )
         self.waits_for = None
 

@@ -201,8 +201,8 @@ class Replica:
             f"sink {self._sink_name!r} cannot identify the rows it has written, because {problem}: {advice}"
         )
 
-    def upsert_staged(self, retired: Sequence[str]) -> None:
-        """Insert the staged rows, or update those that differ. The `retired` columns become null."""
+    def upsert_staged(self, retired_columns: Sequence[str]) -> None:
+        """Insert the staged rows, or update those that differ. The `retired_columns` become null."""
         if not self._staged_rows:
             return
 
@@ -210,8 +210,8 @@ class Replica:
         target = self._target
         self._analyze(STAGE, self._staged_rows)
 
-        assignments = [f"{quoted(name)} = NULL" for name in retired]
-        differences = [f"t.{quoted(name)} IS NOT NULL" for name in retired]
+        assignments = [f"{quoted(name)} = NULL" for name in retired_columns]
+        differences = [f"t.{quoted(name)} IS NOT NULL" for name in retired_columns]
         for column in target.written:
             if column.name not in target.key and not column.is_always_identity:
                 name = quoted(column.name)

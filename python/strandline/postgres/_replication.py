@@ -102,13 +102,13 @@ class Keepalive(NamedTuple):
 
     lsn: int
     # Whether the server requests an immediate reply.
-    is_urgent: bool
+    is_reply_requested: bool
 
 
 def keepalive(message: bytes) -> Keepalive:
     """Parse a keepalive message."""
-    lsn, _, is_urgent = struct.unpack_from(">Qq?", message, 1)
-    return Keepalive(lsn, is_urgent)
+    lsn, _, is_reply_requested = struct.unpack_from(">Qq?", message, 1)
+    return Keepalive(lsn, is_reply_requested)
 
 
 class Begin(NamedTuple):
@@ -180,7 +180,7 @@ def rows(message: bytes) -> tuple[Row | None, Row | None]:
 
     old = None
     if tag != b"N":
-        first_row, offset = _row(message, offset, None)
+        first_row, offset = _row(message, offset, old=None)
         if tag == b"O":
             old = first_row
         offset += 1  # Skip the new row's tag.

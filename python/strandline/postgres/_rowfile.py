@@ -135,13 +135,13 @@ class RowFile:
     def compare(self, piece: pa.Table) -> None:
         """Store the rows of a piece that differ from the topic. `piece` has the columns `key` and `after`."""
         keys = piece["key"].cast(pa.binary()).to_pylist()
-        known = list(self._find("key, row, id", "topic", keys))
+        topic_entries = list(self._find("key, row, id", "topic", keys))
         # A key of the topic that no piece marks as seen has been deleted from the table.
-        self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(row_id,) for _, _, row_id in known])
+        self._db.executemany("INSERT OR IGNORE INTO seen VALUES (?)", [(row_id,) for _, _, row_id in topic_entries])
 
-        if known:
-            rows = {key: row for key, row, _ in known if row != events.NO_ROW}
-            before = [rows.get(key) for key in keys]
+        if topic_entries:
+            topic_rows = {key: row for key, row, _ in topic_entries if row != events.NO_ROW}
+            before = [topic_rows.get(key) for key in keys]
             pairs = zip(before, piece["after"].cast(pa.binary()).to_pylist(), strict=True)
             differs = [old is None or not events.is_same_row(old, new) for old, new in pairs]
             piece = piece.append_column("before", pa.array(before, pa.string())).filter(differs)

@@ -146,7 +146,7 @@ class Session:
         client = self.context.client
         state_topic = self.context.job.state_topic
         lineage = lineage_of_topic(client, state_topic)
-        failed_over = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
+        failed_over_topic = state_topic if lineage.has_failed_over(writer.state_topic_id) else None
         writer.state_topic_id = lineage.saved_id
 
         described = catalog.describe_all(self.db, self.context.spec)
@@ -158,14 +158,14 @@ class Session:
             lineage = lineage_of_topic(client, table.topic)
             if lineage.continues(saved["topic_id"]):
                 if lineage.has_failed_over(saved["topic_id"]):
-                    failed_over = table.topic
+                    failed_over_topic = table.topic
                 saved["topic_id"] = lineage.saved_id
 
         slot = source.slot(self.db, self.name)
-        if failed_over is None or slot is None or slot.confirmed_lsn is None:
+        if failed_over_topic is None or slot is None or slot.confirmed_lsn is None:
             return
 
-        self.context.reporter.warn_of_failover(failed_over)
+        self.context.reporter.warn_of_failover(failed_over_topic)
         writer.lsn = slot.confirmed_lsn
         for saved in writer.tables.values():
             saved["lsn"] = slot.confirmed_lsn
@@ -232,13 +232,13 @@ class Session:
     def _warn_of_omissions(self, table: Table) -> None:
         """Warn once about generated columns and child tables whose data the capture does not include."""
         log_once = self.context.reporter.log_once
-        unsent = [
+        unpublished_columns = [
             column.name
             for column in columns_of(table.shape, "unsent")
             if table.selected_columns is None or column.name in table.selected_columns
         ]
-        if unsent:
-            message = f"omits {', '.join(unsent)} of {table.title}"
+        if unpublished_columns:
+            message = f"omits {', '.join(unpublished_columns)} of {table.title}"
             reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
             log_once(message, f"{message}, because {reason}")
 
@@ -318,8 +318,8 @@ class Session:
         self._advance_reads()
 
         # A table is excluded from the stream while its read is loading the topic.
-        paused = {title: read for title, read in self.reads.items() if not read.can_follow}
-        followed = [table for title, table in self.tables.items() if title not in paused]
+        loading_reads = {title: read for title, read in self.reads.items() if not read.accepts_changes}
+        streamed_tables = [table for title, table in self.tables.items() if title not in loading_reads]
         source.free_slot(self.db, self.name)
         self._check_slot()
 
@@ -328,7 +328,7 @@ class Session:
             # If another reader had just advanced the slot, the server would silently skip to the slot's LSN.
             self._check_slot()
             stop_lsn = None if self.reads else context.progress.stop_lsn
-            decoder = Decoder(writer, self.db, stream, followed, self.reads, stop_lsn)
+            decoder = Decoder(writer, self.db, stream, streamed_tables, self.reads, stop_lsn)
             while not self._has_ended():
                 self._run_micro_batch(decoder, stream)
                 if not self.reads:
@@ -339,7 +339,7 @@ class Session:
                 if self.reads:
                     self._advance_reads()
                 # Restart the stream, so that it includes the tables that have finished loading.
-                if paused and all(read.is_loaded for read in paused.values()):
+                if loading_reads and all(read.is_loaded for read in loading_reads.values()):
                     return
 
     def _run_micro_batch(self, decoder: Decoder, stream: replication.Stream) -> None:
@@ -367,6 +367,6 @@ class Session:
                 if is_due or is_at_target or (should_yield and not has_messages):
                     break
 
-        needs_checkpoint = is_at_target or decoder.is_urgent or monotonic() >= self._reconciled_at + CHORES
+        needs_checkpoint = is_at_target or decoder.is_reply_requested or monotonic() >= self._reconciled_at + CHORES
         if decoder.has_changes or (needs_checkpoint and decoder.decoded_lsn > decoder.committed_lsn):
             decoder.commit()

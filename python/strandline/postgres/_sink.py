@@ -169,7 +169,7 @@ class SinkRunner(DatabaseRunner):
         """Replace the checkpoint in one transaction, which stops the run that owns it."""
         if start is not None and self._is_table():
             table_source.reject_options(self, self.spec.topic, ["start"])
-        restart = None if start is None else self._context.first_checkpoint(start)
+        first_checkpoint = None if start is None else self._context.first_checkpoint(start)
 
         with self.explained(), self.connect() as db:
             schema = self._state_schema(db)
@@ -182,10 +182,12 @@ class SinkRunner(DatabaseRunner):
                 deleted_rows = 0
                 if clear and (target := targets.describe_all(db, self.spec)) is not None:
                     deleted_rows = self._clear_target(db, target, saved)
-                if restart is not None:
+                if first_checkpoint is not None:
                     states.create_tables(db, schema)
                     # The checkpoint has no owner until the next run claims it.
-                    unowned = Saved(run="", table_oid=describe_target(self._context, db).oid, checkpoint=restart)
+                    unowned = Saved(
+                        run="", table_oid=describe_target(self._context, db).oid, checkpoint=first_checkpoint
+                    )
                     states.insert(db, schema, self.name, unowned)
 
         if deleted_rows:

@@ -311,43 +311,45 @@ class TopicMicroBatchLoop:
 
     def _write_valid_rows(self, db: Connection, target: Target, rows: pa.Table) -> Iterator[Rejection]:
         """Write rows in order, bisecting any failed chunk to isolate and yield each invalid row."""
-        first = 0
-        size = rows.num_rows
+        next_row = 0
+        next_chunk_rows = rows.num_rows
         # The end of the last failed chunk, and the index after the last invalid row.
-        suspect_end = after_invalid = 0
+        failed_chunk_end = after_invalid = 0
         # The number of rows in the temporary table. Dead rows from failed chunks also slow down later writes.
-        staged = 0
+        staged_rows = 0
 
-        while first < rows.num_rows:
+        while next_row < rows.num_rows:
             self._context.pause(0)
-            chunk_rows = max(1, (suspect_end - first) // 2) if first < suspect_end else size
-            chunk = rows.slice(first, chunk_rows)
+            chunk_rows = max(1, (failed_chunk_end - next_row) // 2) if next_row < failed_chunk_end else next_chunk_rows
+            chunk = rows.slice(next_row, chunk_rows)
 
-            if staged > targets.STALE_ROWS:
+            if staged_rows > targets.STALE_ROWS:
                 targets.truncate_stage(db, target)
-                staged = 0
-            staged += chunk.num_rows
+                staged_rows = 0
+            staged_rows += chunk.num_rows
 
-            error = targets.try_to_write(db, target, chunk, is_last=first + chunk.num_rows == rows.num_rows)
+            error = targets.try_to_write(db, target, chunk, is_last=next_row + chunk.num_rows == rows.num_rows)
             if error is None:
-                first += chunk.num_rows
-                size *= 2
+                next_row += chunk.num_rows
+                next_chunk_rows *= 2
             elif chunk.num_rows > 1:
-                suspect_end = first + chunk.num_rows
+                failed_chunk_end = next_row + chunk.num_rows
             else:
                 problem = _rejection_reason(error, target, chunk)
                 yield chunk["partition"][0].as_py(), chunk["offset"][0].as_py(), problem
-                first += 1
+                next_row += 1
                 # Assume that the next invalid row is about as far away as this one was.
-                size = first - after_invalid
-                suspect_end = after_invalid = first
+                next_chunk_rows = next_row - after_invalid
+                failed_chunk_end = after_invalid = next_row
 
     def _write_rejected(self, db: Connection, target: Target, rejected: list[Rejection]) -> None:
+        """Copy the rejected records' original values, with their reasons, to the table `strandline_rejected`."""
         context = self._context
         table = quoted(target.schema, "strandline_rejected")
 
         problems_by_partition: dict[int, dict[int, str]] = {}
         for partition, offset, problem in rejected:
+            # PostgreSQL text cannot contain a NUL character.
             problems_by_partition.setdefault(partition, {})[offset] = problem.replace("\0", "\\u0000")
 
         with db.cursor().copy(f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN') as copy:

@@ -64,21 +64,21 @@ class QueueRunner(Runner[QueueMessage]):
                     await self._dead_letter_last_deliveries()
                     if native.ended:
                         break
-            elif (job := await native.next_later(timeout) if pool.is_async else native.next(timeout)) is None:
+            elif (message := await native.next_later(timeout) if pool.is_async else native.next(timeout)) is None:
                 if native.ended or (pool.is_idle() and not is_past_idle_timeout):
                     break
                 pool.flush()
                 # The broker does not lock messages far beyond a slow one, so more may arrive once it finishes.
                 is_past_idle_timeout = not await pool.wait(pool.is_idle)
-            elif job._is_last and self.dead_letters is not None:
+            elif message._is_last and self.dead_letters is not None:
                 # This is the message's last delivery. Dead-letter it now, because another crash would lose it.
-                await self._give_up_untried(job)
-            elif job._is_suspect:
+                await self._dead_letter_unprocessed(message)
+            elif message._is_suspect:
                 # It has used half of its deliveries and may be crashing workers, so run it apart from other messages.
-                pool.add_isolated(job)
-                await self._wait_until_acknowledged(job)
+                pool.add_isolated(message)
+                await self._wait_until_acknowledged(message)
             else:
-                pool.add([job])
+                pool.add([message])
                 is_past_idle_timeout = False
 
         while not native.ended and not await pool.wait(pool.is_idle):
@@ -117,9 +117,9 @@ class QueueRunner(Runner[QueueMessage]):
     async def _dead_letter_last_deliveries(self) -> None:
         """Dead-letter any prefetched messages that are on their last delivery."""
         while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
-            await self._give_up_untried(job)
+            await self._dead_letter_unprocessed(job)
 
-    async def _give_up_untried(self, job: QueueMessage) -> None:
+    async def _dead_letter_unprocessed(self, job: QueueMessage) -> None:
         reason = f"delivered {job.deliveries} times: its workers have crashed, lost its lock, or released it"
         await self._write_dead_letter(job, reason)
         LOG.warning("%s-%s at offset %s was dead-lettered after being %s", job.topic, job.partition, job.offset, reason)

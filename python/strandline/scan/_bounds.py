@@ -86,18 +86,18 @@ def of_polars(predicate: pl.Expr) -> Iterator[Comparison]:
     except Exception:
         # The JSON format is internal to polars. If serialization fails, nothing is pushed down.
         return
-    yield from _of_tree(tree)
+    yield from _comparisons_in(tree)
 
 
 _POLARS = {"Gt": ">", "GtEq": ">=", "Lt": "<", "LtEq": "<=", "Eq": "=="}
 
 
-def _of_tree(tree: Any) -> Iterator[Comparison]:
+def _comparisons_in(tree: Any) -> Iterator[Comparison]:
     """Yield the column-to-constant comparisons that a serialized polars predicate requires to hold."""
     match tree:
         case {"BinaryExpr": {"left": left, "op": "And" | "LogicalAnd", "right": right}}:
-            yield from _of_tree(left)
-            yield from _of_tree(right)
+            yield from _comparisons_in(left)
+            yield from _comparisons_in(right)
         case {"BinaryExpr": {"left": {"Column": str(name)}, "op": str(op), "right": {"Literal": literal}}}:
             value = _polars_constant(literal)
             if op in _POLARS and value is not None:

@@ -22,7 +22,8 @@ def to_numpy(scan: NativeScan, dtype: Any, shape: int | Sequence[int] | None) ->
     dtype = np.dtype(dtype)
     if dtype.kind not in "biufc":
         raise TypeError(f"dtype is {dtype}: expected a numeric type, such as 'float32'")
-    if scan.formats[1] != "binary" or all(content != "value" for _, content in scan.columns):
+    _, value_format = scan.formats
+    if value_format != "binary" or all(content != "value" for _, content in scan.columns):
         raise ValueError(
             "to_numpy reads raw record values, but this scan decodes or omits them: scan without value_format and "
             "columns, or use numpy.stack(scan.to_pandas()[column]) for a decoded column"

@@ -23,17 +23,17 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
     def read(
         with_columns: list[str] | None, predicate: pl.Expr | None, n_rows: int | None, batch_size: int | None
     ) -> Iterator[pl.DataFrame]:
-        wanted = scan
+        narrowed = scan
         # polars passes both a limit and a predicate only if the limit applies first.
         if n_rows is not None:
-            wanted = wanted.limit(n_rows)
+            narrowed = narrowed.limit(n_rows)
         elif predicate is not None:
-            wanted = narrow(wanted, of_polars(predicate))
+            narrowed = narrow(narrowed, of_polars(predicate))
         if with_columns is not None:
             needed_columns = set(with_columns) | set(predicate.meta.root_names() if predicate is not None else ())
-            wanted = reading.only(wanted, needed_columns)
+            narrowed = reading.only(narrowed, needed_columns)
 
-        for frame in frames(wanted):
+        for frame in frames(narrowed):
             if predicate is not None:
                 frame = frame.filter(predicate)
             if with_columns is not None:

@@ -45,7 +45,8 @@ def select(
     Set `is_whole` if the user did not choose a start, and `has_end` if the user chose where `records` ends. Otherwise
     the selection may include later records, which have replaced those that compaction removed during the search.
     """
-    selected, may_lack_history = records.last_records(as_of, not has_end)
+    is_open_ended = not has_end
+    selected, may_lack_history = records.last_records(as_of, is_open_ended)
     if is_whole:
         _warn_of_deleted(topic, records)
 

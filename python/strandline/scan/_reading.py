@@ -41,23 +41,23 @@ def whole(scan: NativeScan, views: bool, progress: Progress) -> ScanBatches:
     Column types are inferred from a sample. `outgrown` means that a later record did not fit them.
     """
     reader = scan.widening_batches(views)
-    held = list(reported(reader, progress, scan.topic))
+    read_batches = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
-        return ScanBatches(scan, held)
+        return ScanBatches(scan, read_batches)
 
     # Try the cheapest remedy first: convert the batches already read, then reread with the wider types, and finally
     # infer the types from all records.
-    wider, widened = scan.widen(reader, held)
-    if wider is not None and widened is not None:
-        return ScanBatches(wider, widened)
-    del held
+    wider_scan, widened_batches = scan.widen(reader, read_batches)
+    if wider_scan is not None and widened_batches is not None:
+        return ScanBatches(wider_scan, widened_batches)
+    del read_batches
 
-    if wider is not None:
-        reader = wider.batches(views, whole=True)
-        held = list(reported(reader, progress, scan.topic))
+    if wider_scan is not None:
+        reader = wider_scan.batches(views, whole=True)
+        read_batches = list(reported(reader, progress, scan.topic))
         if not reader.outgrown:
-            return ScanBatches(wider, held)
-        del held
+            return ScanBatches(wider_scan, read_batches)
+        del read_batches
 
     scan = scan.widened()
     return ScanBatches(scan, list(batches(scan, views, progress)))
@@ -102,22 +102,22 @@ def held_for_queries(scan: NativeScan) -> QueryInput:
     if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
         return QueryInput(scan, None)
 
-    module = needs("pyarrow", "sql")
+    arrow = needs("pyarrow", "sql")
     reader = scan.untracked().widening_batches(views=False)
-    held = _hold_if_small(reader)
+    held_batches = _hold_if_small(reader)
 
     if reader.outgrown:
         # A record did not fit the types that were inferred from a sample.
-        if held is None:
+        if held_batches is None:
             return QueryInput(scan.widened(), None)
-        wider, held = scan.widen(reader, held)
-        if wider is None or held is None:
+        wider_scan, held_batches = scan.widen(reader, held_batches)
+        if wider_scan is None or held_batches is None:
             return QueryInput(scan.widened(), None)
-        scan = wider
-    if held is None:
+        scan = wider_scan
+    if held_batches is None:
         return QueryInput(scan, None)
 
-    rows = module.Table.from_batches(map(module.record_batch, held), schema(scan))
+    rows = arrow.Table.from_batches(map(arrow.record_batch, held_batches), schema(scan))
     if scan.is_tracked:
         from strandline.scan._tracked_table import TrackedTable
 

@@ -33,8 +33,8 @@ def warn_case_collision(schema: pyarrow.Schema) -> None:
 
 def warn_incomplete_ranges(scan: NativeScan) -> None:
     """Warn if the scan's offsets alone do not determine its rows. This reads no records."""
-    offsets = sum(end - start for _, start, end in scan.ranges)
-    if not offsets:
+    offset_count = sum(end - start for _, start, end in scan.ranges)
+    if not offset_count:
         return
 
     state = scan.state()
@@ -42,11 +42,11 @@ def warn_incomplete_ranges(scan: NativeScan) -> None:
     steps = []
     # A `latest()` scan selects individual offsets within its ranges.
     if state["selection"] is not None:
-        if sum(map(len, state["selection"].values())) < offsets:
+        if sum(map(len, state["selection"].values())) < offset_count:
             steps.append("save topic.scan().positions instead, and pass it as end to the same latest() call")
     elif start_time is not None or end_time is not None:
         steps.append("pass the same absolute start and end times to scan() before calling within(ranges)")
-    if scan.most is not None and scan.most < offsets:
+    if scan.most is not None and scan.most < offset_count:
         steps.append(f"call limit({scan.most}) on the pinned scan")
     if steps:
         warnings.warn(

@@ -57,7 +57,7 @@ def _catalog() -> _FunctionCatalog:
 def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> UnstableCalls:
     """Find the time-dependent and volatile calls in a query. `expanding` lists the enclosing macros."""
     volatile_functions, macros = _catalog()
-    clock = volatile = None
+    clock_call = volatile_call = None
     tokens = list(syntax.tokens(duckdb, query))
 
     for index, token in enumerate(tokens):
@@ -65,7 +65,7 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
         previous = tokens[index - 1].text.lower() if index else ""
         # After a dot or AS, a word such as `current_date` is a column name or an alias.
         if name in _CLOCK_KEYWORDS and previous not in (".", "as"):
-            clock = name
+            clock_call = name
 
         is_call = index + 1 < len(tokens) and tokens[index + 1].text == "("
         if not is_call:
@@ -73,16 +73,16 @@ def unstable_calls(query: str, expanding: frozenset[str] = frozenset()) -> Unsta
 
         # With one argument, `age` subtracts from the current date.
         if name in _CLOCK_FUNCTIONS or (name == "age" and _has_one_argument(tokens[index + 1 :])):
-            clock = f"{name}()"
+            clock_call = f"{name}()"
         elif name in volatile_functions:
-            volatile = f"{name}()"
+            volatile_call = f"{name}()"
         elif name in macros and name not in expanding:
             macro_calls = unstable_calls(macros[name], expanding | {name})
             if macro_calls.clock:
-                clock = f"{name}()"
+                clock_call = f"{name}()"
             if macro_calls.volatile:
-                volatile = f"{name}()"
-    return UnstableCalls(clock, volatile)
+                volatile_call = f"{name}()"
+    return UnstableCalls(clock_call, volatile_call)
 
 
 def _has_one_argument(tokens: list[syntax.Token]) -> bool:

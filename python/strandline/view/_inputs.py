@@ -108,7 +108,7 @@ class Input(ABC):
             started_at = monotonic()
             # Mark the input as not loaded, so that the next update starts over if this load fails.
             self._topic_id = None
-            self._load(records, wanted, is_thorough=must_load)
+            self._load(records, wanted, searches_all_records=must_load)
             self.has_changed = True
             self._has_lost_rows = False
             self._next_reinference_at = monotonic() + _REINFERENCE_REST * (monotonic() - started_at)
@@ -152,17 +152,17 @@ class Input(ABC):
         return True
 
     @abstractmethod
-    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
-        """Replace all rows. With `is_thorough`, search every record for fields instead of a sample."""
+    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
+        """Replace all rows. With `searches_all_records`, search every record for fields instead of a sample."""
 
     @abstractmethod
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         """Apply the `new` records, and remove the rows before the offsets in `starts` or the timestamp `since`."""
 
-    def _store_rows(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _store_rows(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
         """Store one row per record, with types that can represent all of them."""
         self.source.choose_columns(records, wanted)
-        if is_thorough:
+        if searches_all_records:
             self.source.widen(records)
         try:
             self._create_storage(records)
@@ -233,13 +233,13 @@ class Input(ABC):
 class AllRecords(Input):
     """An input with one row per record."""
 
-    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
         if self.source.is_compacted():
             topic = self.source.topic.name
             name = topic if topic.isidentifier() else quoted(topic)
             problem = f"topic {topic} is compacted, so its records can disappear without notice"
             raise ValueError(f"{problem}: read it as latest.{name}, or as views.{name} if it is a view")
-        self._store_rows(records, wanted, is_thorough=is_thorough)
+        self._store_rows(records, wanted, searches_all_records=searches_all_records)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         # Each condition begins with a plain comparison, which lets DuckDB skip most of the table.
@@ -261,18 +261,19 @@ class LatestRecords(Input):
 
     _loaded_heads = 0
 
-    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
         index = self.rows.index = RowIndex()
         self._read_keys(self.source.snapshot(records))
         self._loaded_heads = index.head_count()
-        self._store_rows(_added_records(records, index.commit()), wanted, is_thorough=is_thorough)
+        self._store_rows(_added_records(records, index.commit()), wanted, searches_all_records=searches_all_records)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         """Apply the `new` records to a keyed input, and expire the rows before the offsets in `starts`.
 
-        Raises `Outgrown` if the input must be reloaded instead. The index has one head per key, including deleted keys.
+        Raises `Outgrown` if the input must be reloaded instead.
         """
         index = self.rows.index
+        # `head_count` is the number of distinct pairs of key and partition, including deleted keys.
         if index.head_count() > 4 * max(self._loaded_heads, len(index)) + _TOLERATED_TOMBSTONES:
             # A reload forgets the tombstones that compaction has removed from the topic.
             raise Outgrown

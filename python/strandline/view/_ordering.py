@@ -71,10 +71,10 @@ def _final_order_by(query: str) -> str:
 
 def _columns_of(connection: Any, expression: Node, statement: Node, columns: list[str]) -> list[str]:
     """Return the result columns that a sort expression stands for, if any."""
-    items = dict(syntax.result_expressions(statement, columns))
+    expression_by_column = dict(syntax.result_expressions(statement, columns))
     text = syntax.expression_sql(connection, expression)
     reference = [part.lower() for part in expression.get("column_names", ())]
-    named = [column for column in columns if [column.lower()] == reference[-1:]]
+    same_name_columns = [column for column in columns if [column.lower()] == reference[-1:]]
 
     if text == "COLUMNS(*)":
         # This is how DuckDB represents ORDER BY ALL.
@@ -82,16 +82,22 @@ def _columns_of(connection: Any, expression: Node, statement: Node, columns: lis
     elif text.removeprefix("#").isdecimal():
         # A one-based position, as in ORDER BY 2 or ORDER BY #2.
         matches = [columns[int(text.removeprefix("#")) - 1]]
-    elif named and len(reference) == 1:
-        matches = named
-    elif named and named[0] not in items and _selects_all_of(statement, reference[-2]):
+    elif same_name_columns and len(reference) == 1:
+        matches = same_name_columns
+    elif (
+        same_name_columns
+        and same_name_columns[0] not in expression_by_column
+        and _selects_all_of(statement, reference[-2])
+    ):
         # The column comes from `table.*`.
-        matches = named
+        matches = same_name_columns
     else:
-        matches = [column for column, item in items.items() if _is_same(item, expression, statement)][:1]
+        matches = [column for column, item in expression_by_column.items() if _is_same(item, expression, statement)][:1]
 
     # A stored column loses its collation.
-    is_collated = any(node.get("collation") for node in syntax.nodes([items.get(column) for column in matches]))
+    is_collated = any(
+        node.get("collation") for node in syntax.nodes([expression_by_column.get(column) for column in matches])
+    )
     return [] if is_collated else matches
 
 

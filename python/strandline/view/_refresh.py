@@ -240,19 +240,23 @@ class Refresher:
 
         def run() -> tuple[Result, list[Result], int]:
             whole = query.run()
-            declared = self._declared_grouping(whole)
-            middle = self._middle_group(declared)
-            conditions = [f"{declared.result_hash} {operator} {middle}" for operator in ("<=", ">")]
-            return whole, [query.run_where(declared.inputs, condition) for condition in conditions], middle
+            declared_grouping = self._declared_grouping(whole)
+            middle_hash = self._middle_group(declared_grouping)
+            conditions = [f"{declared_grouping.result_hash} {operator} {middle_hash}" for operator in ("<=", ">")]
+            return (
+                whole,
+                [query.run_where(declared_grouping.inputs, condition) for condition in conditions],
+                middle_hash,
+            )
 
-        whole, halves, middle = query.on_all_rows(run)
+        whole, halves, middle_hash = query.on_all_rows(run)
         self.plan(whole)
         if any(half.columns != whole.columns for half in halves):
             return WholeAndHalves(whole, [])
 
         lower, upper = map(self.with_groups, halves)
         # Group hashes are unsigned, but `integer` builds an int64, so pass the same bits as a signed value.
-        signed_middle = middle - 2**64 if middle >= 2**63 else middle
+        signed_middle = middle_hash - 2**64 if middle_hash >= 2**63 else middle_hash
         bound = integer(signed_middle).cast(pa.uint64(), safe=False)
         lower = lower.filter(pc.less_equal(lower.groups, bound))
         upper = upper.filter(pc.greater(upper.groups, bound))

@@ -80,8 +80,8 @@ def encoded(result: Result, key: list[str]) -> pa.Table:
 
     distinct = RowIndex()
     distinct.apply(keys)
-    # The index has one head per distinct key.
-    if distinct.head_count() < len(keys):
+    distinct_key_count = distinct.head_count()
+    if distinct_key_count < len(keys):
         counts = pc.value_counts(keys)
         duplicate_keys = counts.filter(pc.greater(counts.field("counts"), 1)).field("values")
         raise _duplicate(duplicate_keys[0])
@@ -114,21 +114,21 @@ class KeptResult:
     def changes(self, new: pa.Table, groups: pa.Array | None = None) -> Changes:
         """Compare encoded rows with the rows of these groups, or with all rows. Raises `InvalidKey`."""
         table = self._table
-        replaced = table.live_rows() if groups is None else table.index.group_rows(groups)
-        old = table.store.take(replaced)
+        replaced_rows = table.live_rows() if groups is None else table.index.group_rows(groups)
+        old = table.store.take(replaced_rows)
 
         # For each new row: the stored row with the same key, and that row's position among the replaced rows.
-        matches = table.index.find(new["key"])
-        positions = table.live_positions(matches) if groups is None else pc.index_in(matches, replaced)
-        if positions.null_count > matches.null_count:
+        matching_rows = table.index.find(new["key"])
+        positions = table.live_positions(matching_rows) if groups is None else pc.index_in(matching_rows, replaced_rows)
+        if positions.null_count > matching_rows.null_count:
             # The key already belongs to a row in another group.
-            raise _duplicate(new["key"].filter(pc.and_(matches.is_valid(), positions.is_null()))[0])
+            raise _duplicate(new["key"].filter(pc.and_(matching_rows.is_valid(), positions.is_null()))[0])
 
         is_changed = pc.not_equal(old["value"].take(positions), new["value"]).fill_null(TRUE)
         deleted_keys = old["key"].slice(0, 0)
         # A replaced row that no new row matches has been deleted.
-        if len(matches) - matches.null_count < len(replaced):
-            deleted_keys = old["key"].filter(pc.invert(pc.is_in(replaced, matches)))
+        if len(matching_rows) - matching_rows.null_count < len(replaced_rows):
+            deleted_keys = old["key"].filter(pc.invert(pc.is_in(replaced_rows, matching_rows)))
         return Changes(is_changed, new.filter(is_changed), deleted_keys)
 
     def delete(self, keys: Column) -> None:
@@ -151,15 +151,19 @@ class KeptResult:
             self.assign_groups(whole)
 
 
-def first_difference(in_parts: pa.Table, whole: pa.Table) -> str | None:
+def first_difference(incremental_result: pa.Table, full_result: pa.Table) -> str | None:
     """Describe a row in which two encoded results differ by more than floating-point rounding."""
-    extra_keys = in_parts["key"].filter(pc.invert(pc.is_in(in_parts["key"], combined(whole["key"]))))
+    extra_keys = incremental_result["key"].filter(
+        pc.invert(pc.is_in(incremental_result["key"], combined(full_result["key"])))
+    )
     if len(extra_keys):
         return f"the full query returns no row for the key {extra_keys[0].as_py().decode():.200}"
 
-    partial_values = in_parts["value"].take(pc.index_in(whole["key"], combined(in_parts["key"])))
-    differs = pc.not_equal(partial_values, whole["value"]).fill_null(TRUE)
-    for partial, full in zip(partial_values.filter(differs), whole["value"].filter(differs), strict=True):
+    partial_values = incremental_result["value"].take(
+        pc.index_in(full_result["key"], combined(incremental_result["key"]))
+    )
+    differs = pc.not_equal(partial_values, full_result["value"]).fill_null(TRUE)
+    for partial, full in zip(partial_values.filter(differs), full_result["value"].filter(differs), strict=True):
         expected = full.as_py().decode()
         if not partial.is_valid:
             return f"only the full query returns the row {expected:.200}"
