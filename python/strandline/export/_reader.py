@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
     from strandline.export._specs import ExportSpec
 
-# A micro-batch ends early once its rows reach this size.
+# A micro-batch ends early with the record that exceeds this size.
 MICRO_BATCH_BYTES = 128 << 20
-# The number of rows per Arrow batch. A micro-batch can end only at a batch boundary.
+# The number of rows per Arrow batch.
 BATCH_ROWS = 1 << 15
 NULL_KEY = "it has no value for the key column"
 _REASON = OWN + "reason"
@@ -118,7 +118,7 @@ class Reader:
         return paths(self._without_change_columns(rows).schema)
 
     def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> MicroBatch:
-        """Read records until the rows reach `MICRO_BATCH_BYTES`, or read all of them if `is_whole` is set."""
+        """Read records until they exceed `MICRO_BATCH_BYTES`, or read all of them if `is_whole` is set."""
         if (scan := self._decoding_scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
             return MicroBatch(ends, records.count(), rows=None, misfits=pa.table({}), has_gaps=False)

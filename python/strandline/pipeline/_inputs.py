@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
-from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
@@ -35,10 +34,6 @@ if TYPE_CHECKING:
 _SAMPLE_RECORDS = 500
 
 
-class _MayNotFit(Exception):
-    """The rows exceed their byte limit, or can only be read by a method that has no limit."""
-
-
 def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
     """Split a scan's rows by partition. The rows must be sorted by partition."""
     while table.num_rows:
@@ -48,20 +43,26 @@ def by_partition(table: pa.Table) -> Iterator[tuple[int, pa.Table]]:
         table = table[count:]
 
 
-def _batches_within(scan: NativeScan, max_bytes: int) -> list[pa.RecordBatch]:
-    """Return all of a scan's batches. Raise `_MayNotFit` if they exceed `max_bytes` or must be read again."""
-    read = LimitedRead(scan, max_bytes, stops_if_outgrown=True)
-    batches = list(read)
-    if read.has_exceeded_limit or read.reader.outgrown:
-        raise _MayNotFit
-    return batches
+@dataclass
+class _ReadRequest:
+    """The offset ranges of one read, and its byte limits."""
 
+    ranges: Ranges
+    max_bytes: int | None = None
+    max_partition_bytes: int | None = None
 
-def _batches_unless_outgrown(scan: NativeScan) -> list[pa.RecordBatch] | None:
-    """Return all of a scan's batches, or `None` if a record requires a wider schema."""
-    reader = scan.batches(views=False, whole=True)
-    batches = [pa.record_batch(batch) for batch in reader]
-    return None if reader.outgrown else batches
+    def read_batches(self, scan: NativeScan) -> list[pa.RecordBatch] | None:
+        """Read a scan of `ranges` up to the limits, and shorten `ranges` to the offsets that were read.
+
+        Returns `None` if one of those records requires a wider schema.
+        """
+        read = LimitedRead(scan, self.max_bytes, self.max_partition_bytes, stops_if_outgrown=True)
+        batches = list(read)
+
+        if self.max_bytes is not None:
+            next_offsets = read.next_offsets({partition: end for partition, (_, end) in self.ranges.items()})
+            self.ranges = {partition: (self.ranges[partition][0], end) for partition, end in next_offsets.items()}
+        return None if read.reader.outgrown else batches
 
 
 def _fully_sampled_pieces(ranges: Ranges) -> Iterator[Ranges]:
@@ -142,39 +143,25 @@ class Reader:
             self._empty_revision = schema.revision
         return self._empty
 
-    def read_within(self, ranges: Ranges, max_bytes: int) -> RowsRead:
-        """Return the first rows of these ranges that fit in about `max_bytes`.
-
-        The result covers at least one offset, however large its record is.
-        """
-        if sum(end - start for start, end in ranges.values()) > 1:
-            with suppress(_MayNotFit):
-                return RowsRead(self._read(ranges, max_bytes), ranges)
-            ranges = self._ranges_within_limit(ranges, max_bytes)
-        return RowsRead(self.read(ranges), ranges)
-
-    def _ranges_within_limit(self, ranges: Ranges, max_bytes: int) -> Ranges:
-        """Shorten the ranges to the first records whose decompressed bytes fit in `max_bytes`, and at least one."""
-        columns = ["partition", "offset", "timestamp", "key", "value", *["headers"] * self.wants_headers]
-        scan = self.cursor.scan(ranges, allow_expired=isinstance(self.input, Table), columns=columns)
-
-        read = LimitedRead(scan._native, max_bytes, splits_last_batch=True)
-        deque(read, maxlen=0)
-        next_offsets = read.next_offsets({partition: end for partition, (_, end) in ranges.items()})
-        return {partition: (ranges[partition][0], end) for partition, end in next_offsets.items()}
+    def read_within(self, ranges: Ranges, max_bytes: int, max_partition_bytes: int) -> RowsRead:
+        """Return the first rows of these ranges, up to and including the row that exceeds each limit."""
+        request = _ReadRequest(ranges, max_bytes, max_partition_bytes)
+        rows = self._read(request)
+        return RowsRead(rows, request.ranges)
 
     def read(self, ranges: Ranges) -> pa.Table:
         """Return the committed rows in these offset ranges."""
-        return self._read(ranges, None)
+        return self._read(_ReadRequest(ranges))
 
-    def _read(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
+    def _read(self, request: _ReadRequest) -> pa.Table:
+        """Return the rows within the request's limits, and shorten its ranges to the offsets that they cover."""
         self.schema.detect_formats()
-        self.schema.detect_formats(ranges)
+        self.schema.detect_formats(request.ranges)
         self.schema.init_fields()
 
         decode = self._read_json if self.schema.options["value_format"] == "json" else self._read_non_json
         try:
-            table = decode(ranges, max_bytes)
+            table = decode(request)
         except errors.InvalidRecordError as error:
             raise self._unreadable_record_error(error) from error
 
@@ -194,47 +181,55 @@ class Reader:
             table = table.append_column(name, column)
         return prepare_input(self.spec, self.name, table, lacks_fields=not self.schema.has_columns)
 
-    def _read_json(self, ranges: Ranges, max_bytes: int | None) -> pa.Table:
+    def _read_json(self, request: _ReadRequest) -> pa.Table:
         """Read JSON values using the known schema, and widen the schema first if the records require it."""
-        scan = self._scan(ranges, schema=self.schema.fields or pa.schema([]))
-        if not self.schema.is_inferred:
-            if max_bytes is None:
-                return scan.to_pyarrow()
-            return pa.Table.from_batches(_batches_within(scan._native, max_bytes), reading.schema(scan._native))
+        scan = self._json_scan(request.ranges)
+        if self.schema.is_inferred:
+            native = scan._native.continued()
+            if self.schema.wanted_columns is not None and self.schema.fields is not None:
+                # Selecting the known columns makes the scan ignore all other fields.
+                native = native.select(scan.columns)
+            if (batches := request.read_batches(native)) is not None:
+                return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
 
-        native = scan._native.continued()
-        if self.schema.wanted_columns is not None and self.schema.fields is not None:
-            # Selecting the known columns makes the scan ignore all other fields.
-            native = native.select(scan.columns)
+            offsets = [(partition, start, end) for partition, (start, end) in request.ranges.items()]
+            self.schema.widen(native.within(offsets), partial(self._scan, request.ranges))
+            self.schema.init_fields()
+        elif request.max_bytes is None:
+            return scan.to_pyarrow()
+        elif (batches := request.read_batches(scan._native)) is not None:
+            return pa.Table.from_batches(batches, reading.schema(scan._native))
 
-        batches = _batches_unless_outgrown(native) if max_bytes is None else _batches_within(native, max_bytes)
-        if batches is not None:
-            return conformed(pa.Table.from_batches(batches, reading.schema(native)), scan.schema)
+        return self._json_scan(request.ranges).to_pyarrow()
 
-        self.schema.widen(native, partial(self._scan, ranges))
-        self.schema.init_fields()
-        return self._scan(ranges, schema=self.schema.fields or pa.schema([])).to_pyarrow()
+    def _json_scan(self, ranges: Ranges) -> Scan:
+        return self._scan(ranges, schema=self.schema.fields or pa.schema([]))
 
-    def _read_non_json(self, ranges: Ranges, max_bytes: int | None = None) -> pa.Table:
+    def _read_non_json(self, request: _ReadRequest) -> pa.Table:
         """Read records whose values are in a format other than JSON."""
         try:
-            scan = self._scan(ranges)._native
-            if max_bytes is None:
-                return table_of(*reading.whole(scan, views=False, progress=False))
-            return table_of(scan, _batches_within(scan, max_bytes))
+            if request.max_bytes is not None:
+                scan = self._scan(request.ranges)._native
+                if (batches := request.read_batches(scan)) is not None:
+                    return table_of(scan, batches)
+            return table_of(*reading.whole(self._scan(request.ranges)._native, views=False, progress=False))
         except ValueError as error:
             if not self.schema.has_fields or isinstance(error, errors.KafkaError):
                 raise
-            if max_bytes is not None:
-                raise _MayNotFit from error
-            return self._read_without_schema(ranges, error)
+            return self._read_without_schema(request, error)
 
-    def _read_without_schema(self, ranges: Ranges, error: ValueError) -> pa.Table:
+    def _read_without_schema(self, request: _ReadRequest, error: ValueError) -> pa.Table:
         """Read records whose scan has failed with `error`, because no sampled value has a registered schema."""
         # If an invalid argument was the cause instead, it raises again here.
-        table = self._scan(ranges, value_format="binary").to_pyarrow()
-        if sum(end - start for start, end in ranges.values()) > _SAMPLE_RECORDS:
-            return concat([self._read_non_json(piece) for piece in _fully_sampled_pieces(ranges)])
+        scan = self._scan(request.ranges, value_format="binary")
+        if request.max_bytes is not None:
+            # Apply the limits, and then sample again, because the sample may have missed the records within them.
+            request.read_batches(scan._native)
+            return self._read_non_json(_ReadRequest(request.ranges))
+
+        table = scan.to_pyarrow()
+        if sum(end - start for start, end in request.ranges.values()) > _SAMPLE_RECORDS:
+            return concat([self._read_non_json(_ReadRequest(piece)) for piece in _fully_sampled_pieces(request.ranges)])
 
         is_undecodable = table["value"].is_valid()
         table = table.drop_columns("value")

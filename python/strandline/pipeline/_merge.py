@@ -163,10 +163,11 @@ class Merge:
         """The size of the buffered rows."""
         return sum(buffer.rows.nbytes for buffer in self._buffers.values() if buffer.rows is not None)
 
-    def held_rows(self, key: PartitionId) -> int:
-        """Return the number of a partition's buffered rows."""
+    def rows_after(self, key: PartitionId, ready: ReadyRows) -> pa.Table | None:
+        """Return a partition's buffered rows that follow its `ready` rows, or `None` if there are none."""
         rows = self._buffers[key].rows if key in self._buffers else None
-        return 0 if rows is None else int(rows.num_rows)
+        ready_count = ready.count_of(key)
+        return None if rows is None or rows.num_rows == ready_count else rows[ready_count:]
 
     def ready(self, unfinished: Collection[PartitionId]) -> ReadyRows:
         """Return the rows that precede every unread row of the `unfinished` partitions."""

@@ -170,7 +170,8 @@ class MicroBatchLoop:
         if self.spec.window is None:
             parts = self.read_ahead.read_merged({key: buffer.next_offset for key, buffer in buffers.items()}, readable)
         else:
-            parts = self.read_ahead.read(self._unread_for_windows(readable, ends))
+            share_bytes = self.read_ahead.share_bytes(len(buffers))
+            parts = self.read_ahead.read(self._unread_for_windows(readable, ends, share_bytes), share_bytes)
         ranges = {
             key: (buffers[key].next_offset, end) for key, (_, end) in parts.items() if buffers[key].next_offset < end
         }
@@ -215,12 +216,11 @@ class MicroBatchLoop:
         self.topic_checked_at = self.context.now()
 
     def _unread_for_windows(
-        self, targets: dict[PartitionId, int], ends: dict[PartitionId, int]
+        self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], share_bytes: int
     ) -> dict[PartitionId, tuple[int, int]]:
         """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
         buffers = self.windows.buffers
         max_rows = max(1, self.spec.batch_rows // len(buffers))
-        shares = {key: min(max_rows, self.read_ahead.rows_in_share(key, len(buffers))) for key in buffers}
 
         if self.windows.is_recovering:
             unread = {
@@ -229,10 +229,10 @@ class MicroBatchLoop:
         else:
             slowest = self.windows.slowest(without=self.idle_tracker.idle_partitions if self.idle_tracker else ())
             can_advance = any(buffers[key].next_offset < targets[key] for key in slowest)
-            ahead = {key for key, buffer in buffers.items() if buffer.rows_ahead >= shares[key]}
+            ahead = {key for key, buffer in buffers.items() if buffer.is_ahead_by(max_rows, share_bytes)}
             waiting = ahead if can_advance or self.clocks.should_await_idle(slowest, ends) else set()
             unread = {key: (buffer.next_offset, targets[key]) for key, buffer in buffers.items() if key not in waiting}
-        return {key: (start, min(end, start + shares[key])) for key, (start, end) in unread.items() if start < end}
+        return {key: (start, min(end, start + max_rows)) for key, (start, end) in unread.items() if start < end}
 
     def _partition_progress(self) -> list[_PartitionProgress]:
         buffers = self.windows.buffers.values()

@@ -176,8 +176,9 @@ class PartitionBuffer:
     checked_offset: int = 0
     # The checkpointed state, kept until recovery has reread all rows before `checked_offset`.
     recovery_state: dict[str, Any] | None = None
-    # The number of rows read since this partition was last the slowest.
+    # The number and size of the rows read since this partition was last the slowest.
     rows_ahead: int = 0
+    bytes_ahead: int = 0
 
     @property
     def effective_clock(self) -> int:
@@ -193,6 +194,10 @@ class PartitionBuffer:
     def reread_offset(self) -> int:
         """The offset at which a restart starts rereading."""
         return int(self.held[0][OFFSET][0].as_py()) if self.held else self.next_offset
+
+    def is_ahead_by(self, row_count: int, byte_count: int) -> bool:
+        """Return whether either amount has been read since this partition was last the slowest."""
+        return self.rows_ahead >= row_count or self.bytes_ahead >= byte_count
 
     def state(self, closed: int) -> dict[str, Any]:
         """Return the data to save in the checkpoint. Buffered rows before the time `closed` are only margin rows."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._merge import PartitionRows
 from strandline.pipeline._partition_buffer import PartitionId
-from strandline.pipeline._read_sizes import ReadSizes, batch_bytes
+from strandline.pipeline._read_budget import batch_bytes, partition_share
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,21 +33,20 @@ class ReadAhead:
     """
 
     def __init__(self, spec: Spec, readers: dict[str, Reader], merge: Merge, pause: Callable[[float], object]) -> None:
-        """Start without size estimates. `pause` is called between reads, and may raise to cancel them."""
+        """Create a reader. `pause` is called between reads, and may raise to cancel them."""
         self._spec = spec
         self._readers = readers
         self._merge = merge
         self._pause = pause
-        self._read_sizes = ReadSizes()
         self._budget_bytes = batch_bytes(spec.memory)
 
-    def rows_in_share(self, key: PartitionId, partition_count: int) -> int:
-        """Return how many rows fit in a partition's share of a read. Half of the budget is left for larger rows."""
-        return self._read_sizes.rows_within(key, self._budget_bytes // 2 // partition_count)
+    def share_bytes(self, partition_count: int) -> int:
+        """Return each partition's share of a read."""
+        return partition_share(self._budget_bytes, partition_count)
 
-    def read(self, ranges: InputRanges) -> Parts:
-        """Read as much of these offset ranges as fits in the budget."""
-        return self._read(ranges, self._budget_bytes)
+    def read(self, ranges: InputRanges, share_bytes: int) -> Parts:
+        """Read as much of these offset ranges as fits in the budget, and in each partition's share."""
+        return self._read(ranges, self._budget_bytes, share_bytes)
 
     def read_merged(self, starts: dict[PartitionId, int], targets: dict[PartitionId, int]) -> Parts:
         """Read ahead until a full micro-batch is ready or the backlog ends, and release that micro-batch.
@@ -73,27 +72,28 @@ class ReadAhead:
         self._pause(0)
         # Even with full buffers, the partition that holds back the others must be read.
         free_bytes = max(2 * self._budget_bytes - self._merge.held_bytes, self._budget_bytes // len(unread))
-        parts = self._read(self._next_ranges(unread, ready), min(free_bytes, self._budget_bytes))
+        share_bytes = self.share_bytes(len(unread))
+        ranges = self._next_ranges(unread, ready, share_bytes)
+        parts = self._read(ranges, min(free_bytes, self._budget_bytes), share_bytes)
 
         for key, (rows, end) in parts.items():
             self._merge.add(key, rows, end)
         return any(rows is not None for rows, _ in parts.values())
 
-    def _next_ranges(self, unread: InputRanges, ready: ReadyRows) -> InputRanges:
+    def _next_ranges(self, unread: InputRanges, ready: ReadyRows, share_bytes: int) -> InputRanges:
         """Return the next offset ranges of the partitions that have few buffered rows beyond the `ready` ones."""
         batch_rows = self._spec.batch_rows
         max_rows = max(math.ceil(batch_rows / len(unread)), min(batch_rows, _MIN_READ_AHEAD_ROWS))
 
         ranges = {}
         for key, (start, end) in unread.items():
-            share = min(max_rows, self.rows_in_share(key, len(unread)))
-            waiting_rows = self._merge.held_rows(key) - ready.count_of(key)
-            if waiting_rows <= share // 2:
-                ranges[key] = start, min(end, start + share)
+            waiting = self._merge.rows_after(key, ready)
+            if waiting is None or (waiting.num_rows <= max_rows // 2 and waiting.nbytes <= share_bytes // 2):
+                ranges[key] = start, min(end, start + max_rows)
         return ranges
 
-    def _read(self, ranges: InputRanges, max_bytes: int) -> Parts:
-        """Read as much of these offset ranges as fits in `max_bytes`, and at least one offset of each input."""
+    def _read(self, ranges: InputRanges, max_bytes: int, share_bytes: int) -> Parts:
+        """Read as much of these offset ranges as fits in the limits, and at least one offset of each input."""
         by_input: dict[str, Ranges] = {name: {} for name in self._spec.rows}
         for (name, partition), offsets in ranges.items():
             by_input[name][partition] = offsets
@@ -103,11 +103,9 @@ class ReadAhead:
             if not wanted:
                 continue
             input_bytes = max_bytes * len(wanted) // len(ranges)
-            planned = self._read_sizes.first_ranges(name, wanted, input_bytes)
-            table, covered = self._readers[name].read_within(planned, input_bytes)
+            table, covered = self._readers[name].read_within(wanted, input_bytes, share_bytes)
 
             tables = dict(by_partition(table))
-            self._read_sizes.observe(name, tables)
             for partition, (_, end) in covered.items():
                 parts[name, partition] = PartitionRows(tables.get(partition), end)
         return parts

@@ -6,9 +6,8 @@ import math
 from typing import TYPE_CHECKING
 
 from strandline.pipeline._fields import concat
-from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._partition_buffer import ERROR, KEY, PARTITION, STAMP, TOMBSTONE
-from strandline.pipeline._read_sizes import ReadSizes, batch_bytes
+from strandline.pipeline._read_budget import batch_bytes, partition_share
 from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
@@ -29,7 +28,6 @@ class KeptTable:
         """Create an empty table."""
         self.reader = reader
         self.next_offsets: dict[int, int] = {}
-        self._read_sizes = ReadSizes()
         self._clear()
 
     def _clear(self) -> None:
@@ -40,11 +38,9 @@ class KeptTable:
 
     def read(self, ends: Ranges) -> None:
         """Read up to the ends of these offset ranges."""
-        name = self.reader.name
         max_bytes = batch_bytes(self.reader.spec.memory)
-        while unread := self._next_ranges(ends, max_bytes // 2):
-            table, unread = self.reader.read_within(self._read_sizes.first_ranges(name, unread, max_bytes), max_bytes)
-            self._read_sizes.observe(name, dict(by_partition(table)))
+        while unread := self._next_ranges(ends):
+            table, covered = self.reader.read_within(unread, max_bytes, partition_share(max_bytes, len(unread)))
 
             if self._records is not None and self._key_type(self._records) != self._key_type(table):
                 # The key field got its first value, which changes the type of the key column, so reread the topic.
@@ -54,22 +50,21 @@ class KeptTable:
 
             if table.num_rows:
                 self._add_records(table.filter(table[ERROR].is_null()))
-            self.next_offsets.update({partition: end for partition, (_, end) in unread.items()})
+            self.next_offsets.update({partition: end for partition, (_, end) in covered.items()})
 
         # Combine the chunks only after the last read, because each time copies the whole table.
         records = self._records
         if records is not None and records[KEY].num_chunks > 8 + math.isqrt(records.num_rows) // 16:
             self._records = records.combine_chunks()
 
-    def _next_ranges(self, ends: Ranges, size: int) -> Ranges:
-        """Return the ranges to read next, which are expected to contain at most `size` bytes."""
-        starts = {partition: max(first, self.next_offsets.get(partition, 0)) for partition, (first, _) in ends.items()}
-        behind = [partition for partition, (_, end) in ends.items() if starts[partition] < end]
+    def _next_ranges(self, ends: Ranges) -> Ranges:
+        """Return the next offset range of each partition that has not reached its end."""
+        max_offsets = self.reader.spec.batch_rows * 4
         unread = {}
-        for partition in behind:
-            rows = self._read_sizes.rows_within((self.reader.name, partition), size // len(behind))
-            end = starts[partition] + min(rows, self.reader.spec.batch_rows * 4)
-            unread[partition] = starts[partition], min(end, ends[partition][1])
+        for partition, (first, end) in ends.items():
+            start = max(first, self.next_offsets.get(partition, 0))
+            if start < end:
+                unread[partition] = start, min(end, start + max_offsets)
         return unread
 
     def _add_records(self, rows: pa.Table) -> None:

@@ -247,7 +247,7 @@ class Windows:
         )
 
     def slowest(self, without: Collection[PartitionId] = ()) -> list[PartitionId]:
-        """Return the partitions that keep the next window open, and reset their `rows_ahead`.
+        """Return the partitions that keep the next window open, and reset their `rows_ahead` and `bytes_ahead`.
 
         The caller passes idle partitions in `without`, because their clocks follow the others.
         """
@@ -260,6 +260,7 @@ class Windows:
         slowest = [key for key, limit in limits.items() if limit == min_limit]
         for key in slowest:
             self.buffers[key].rows_ahead = 0
+            self.buffers[key].bytes_ahead = 0
         return slowest
 
     def add(
@@ -305,6 +306,7 @@ class Windows:
         """Advance a partition's clock, and buffer the accepted rows. Return the newly rejected rows."""
         buffer = self.buffers[key]
         buffer.rows_ahead += rows.num_rows
+        buffer.bytes_ahead += rows.nbytes
         if self.spec.grid is None:
             reasons = rows[ERROR]
             times = buffer.times_outside_span(rows, plausible_times(rows)).fill_null(integer(NEVER))

@@ -9,8 +9,10 @@ use arrow_array::ffi_stream::FFI_ArrowArrayStream;
 use arrow_array::{Array, RecordBatch, RecordBatchIterator, RecordBatchReader, StructArray};
 use arrow_schema::{ArrowError, SchemaRef};
 use parking_lot::Mutex;
+use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
+use strandline_common::ids::Offset;
 use strandline_python_names as names;
 use strandline_python_runtime::{ProcessLocal, errors, foreign};
 use strandline_python_source as source;
@@ -242,6 +244,14 @@ impl NativeBatches {
     #[getter]
     fn outgrown(&self) -> bool {
         self.outgrown.load(Ordering::Relaxed)
+    }
+
+    /// The offset at which to resume each partition that the read has reached. If `outgrown` is set, the records before
+    /// these offsets must be read again.
+    #[getter]
+    fn next_offsets(&self) -> PyResult<BTreeMap<i32, Offset>> {
+        let next_offsets = self.inner.get()?.reader.lock().next_offsets().cloned();
+        next_offsets.ok_or_else(|| PyRuntimeError::new_err("the read has no next offsets, because it has not finished"))
     }
 
     /// Whether a valid value so far is null because it does not fit the inferred type of its column.

@@ -24,7 +24,9 @@ use strandline_python_source::failure::FailureCheck;
 use strandline_scan::formats::SchemaLookup;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::schema::SchemaOrigin;
-use strandline_scan::{Binary, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan, Widening};
+use strandline_scan::{
+    Binary, ByteLimits, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan, Widening,
+};
 
 pub use self::arguments::ScanArguments;
 pub(crate) use self::arguments::{ResolvedScan, open, resolve_scan};
@@ -579,12 +581,27 @@ impl NativeScan {
     /// Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
     /// types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
     /// inferred column, and `outgrown` is set.
-    #[pyo3(signature = (views, whole=false))]
-    fn batches(&self, views: bool, whole: bool) -> PyResult<NativeBatches> {
+    ///
+    /// The iteration also ends with the row that exceeds `max_bytes`, and each partition with the row that exceeds
+    /// `max_partition_bytes`. The next read must then start at `next_offsets`.
+    #[pyo3(signature = (views, whole=false, max_bytes=None, max_partition_bytes=None))]
+    fn batches(
+        &self,
+        views: bool,
+        whole: bool,
+        max_bytes: Option<usize>,
+        max_partition_bytes: Option<usize>,
+    ) -> PyResult<NativeBatches> {
         self.failure.check()?;
         let scan = self.with_binary_layout(views)?;
         let reader = if whole { scan.reader_of_all() } else { scan.reader() };
-        Ok(NativeBatches::new(&scan, reader, self.receipt(&scan)))
+
+        let limits = ByteLimits { total: max_bytes, per_partition: max_partition_bytes };
+        if limits == ByteLimits::default() {
+            return Ok(NativeBatches::new(&scan, reader, self.receipt(&scan)));
+        }
+        // A receipt would let a consumer group commit the offsets beyond the limits.
+        Ok(NativeBatches::new(&scan, reader.with_byte_limits(limits), None))
     }
 
     /// Like `batches` with `whole`, for a caller that keeps every batch. If `outgrown` is set at the end, rows are missing,

@@ -1,20 +1,23 @@
 //! Reads the undecoded record batches of a scan, tracking progress and skipping deleted offsets.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use arrow_schema::Schema;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
+use super::byte_limits::{ByteBudget, ByteLimits};
 use super::missing::{GapPolicy, LostRange};
 use super::parallel::PartitionBatchRange;
 use super::ranges::open_ranges;
 use super::scan::TopicScan;
 use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, SharedScanSource};
+use super::time_range::TimeRange;
 use super::{ScanError, monitor};
 
 /// The progress of a reader.
@@ -40,6 +43,23 @@ impl ScanProgress {
     pub fn done(&self) -> u64 {
         self.scanned_offsets.load(Ordering::Relaxed).min(self.total_offsets)
     }
+
+    /// Counts a chunk's offsets as read, and returns the offset after them.
+    fn advance_over(&self, chunk: &PartitionBatchRange) -> Offset {
+        let unread = &chunk.range;
+        let mut end = unread.start;
+        let mut has_gaps = false;
+        let valid_batches = batches(&chunk.bytes).map_while(Result::ok);
+        for batch in valid_batches.filter(|batch| batch.next_offset() > unread.start) {
+            let is_compacted = batch.record_count() <= batch.last_offset_delta();
+            has_gaps |= end < unread.end && (end < batch.base_offset() || is_compacted);
+            end = batch.next_offset().clamp(unread.start, unread.end);
+        }
+
+        self.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
+        self.scanned_offsets.fetch_add((end - unread.start) as u64, Ordering::Relaxed);
+        end
+    }
 }
 
 /// The partition that is being read.
@@ -61,6 +81,12 @@ pub(super) struct ChunkReader {
     put_back_chunk: Option<PartitionBatchRange>,
     gap_policy: GapPolicy,
     selection: Option<SelectedOffsetsByPartition>,
+    times: TimeRange,
+    byte_budget: Option<ByteBudget>,
+    /// Whether a byte limit has shortened any range.
+    pub(super) has_exceeded_byte_limit: bool,
+    /// The offset after the chunks returned so far, for each partition that was reached or has an empty range.
+    pub(super) next_offsets: BTreeMap<i32, Offset>,
     /// The skipped offset ranges that the caller has not retrieved yet.
     pub(super) lost: Vec<LostRange>,
     /// The number of selected rows in all skipped ranges.
@@ -77,18 +103,35 @@ impl ChunkReader {
             has_gaps: AtomicBool::new(false),
         };
 
+        let empty_ranges = scan.ranges.iter().filter(|range| range.start >= range.end);
+
         ChunkReader {
             source: scan.source.clone(),
-            options: RangeReadOptions { read_committed: scan.read_committed, demand, is_sample: false },
+            options: RangeReadOptions { read_committed: scan.read_committed, demand, ..RangeReadOptions::default() },
             pending_ranges: scan.ranges.iter().copied().filter(|range| range.start < range.end).collect(),
             cursor: None,
             current: None,
             put_back_chunk: None,
             gap_policy: scan.gap_policy,
             selection: scan.selection.clone(),
+            times: scan.times,
+            byte_budget: None,
+            has_exceeded_byte_limit: false,
+            next_offsets: empty_ranges.map(|range| (range.partition, range.end)).collect(),
             lost: Vec::new(),
             lost_selected_rows: 0,
             progress: Arc::new(progress),
+        }
+    }
+
+    /// Applies byte limits to a read that has not started, and whose rows have this schema.
+    pub(super) fn set_byte_limits(&mut self, limits: ByteLimits, schema: &Schema) {
+        self.byte_budget = Some(ByteBudget::new(limits, schema, self.times));
+
+        // A read of whole partitions keeps the default read-ahead, which fetches from every leader concurrently.
+        if limits.per_partition.is_some() {
+            self.options.range_demand_bytes = limits.per_partition;
+            self.options.demand = limits.total.map_or(self.options.demand, FetchDemand::Bytes);
         }
     }
 
@@ -125,6 +168,7 @@ impl ChunkReader {
 
         self.lost_selected_rows += selected.unwrap_or(0) as u64;
         self.progress.scanned_offsets.fetch_add(offsets.end.abs_diff(offsets.start), Ordering::Relaxed);
+        self.next_offsets.insert(open.range.partition, offsets.end);
         // A cursor cannot resume a range after an error, so the next read opens a new cursor for the remaining ranges.
         self.cursor = None;
         if offsets.end < open.range.end {
@@ -162,30 +206,49 @@ impl ChunkReader {
                     .scanned_offsets
                     .fetch_add((active.range.end - active.next_offset) as u64, Ordering::Relaxed);
                 self.progress.has_gaps.fetch_or(active.next_offset < active.range.end, Ordering::Relaxed);
+                self.next_offsets.insert(active.range.partition, active.range.end);
                 self.current = None;
                 continue;
             };
 
-            let mut end = active.next_offset;
-            let mut has_gaps = false;
-            // A cached chunk may begin with batches that have already been read.
-            let unread = active.next_offset..active.range.end;
-            let valid_batches = batches(&chunk.batches).map_while(Result::ok);
-            for batch in valid_batches.filter(|batch| batch.next_offset() > unread.start) {
-                let is_compacted = batch.record_count() <= batch.last_offset_delta();
-                has_gaps |= end < active.range.end && (end < batch.base_offset() || is_compacted);
-                end = batch.next_offset().clamp(active.next_offset, active.range.end);
-            }
-
-            self.progress.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
-            self.progress.scanned_offsets.fetch_add((end - active.next_offset) as u64, Ordering::Relaxed);
-            active.next_offset = end;
-            return Ok(Some(PartitionBatchRange {
+            let mut chunk = PartitionBatchRange {
                 partition: active.partition.clone(),
-                range: unread,
+                // A cached chunk may begin with batches that have already been read.
+                range: active.next_offset..active.range.end,
                 bytes: chunk.batches,
                 aborted: (!chunk.aborted.is_empty()).then(|| AbortedProducers::new(chunk.aborted)),
-            }));
+            };
+            let cut = match &mut self.byte_budget {
+                Some(budget) => budget.charge(&chunk, self.selection.as_ref()).map_err(|source| ScanError::Batch {
+                    partition: TopicPartition::clone(&chunk.partition),
+                    source,
+                })?,
+                None => None,
+            };
+            if let Some(cut) = &cut {
+                chunk.range.end = cut.next_offset;
+                chunk.bytes.truncate(cut.kept_bytes);
+            }
+
+            active.next_offset = self.progress.advance_over(&chunk);
+            self.next_offsets.insert(active.range.partition, active.next_offset);
+            if cut.is_some() {
+                self.end_range_at_byte_limit();
+            }
+            return Ok(Some(chunk));
+        }
+    }
+
+    /// Skips the rest of the current range, and all other ranges if the total limit is exceeded.
+    fn end_range_at_byte_limit(&mut self) {
+        self.has_exceeded_byte_limit = true;
+        self.current = None;
+        if self.byte_budget.as_ref().is_some_and(ByteBudget::is_total_exceeded) {
+            self.pending_ranges.clear();
+        }
+
+        if self.pending_ranges.is_empty() || !self.cursor.as_mut().is_some_and(|cursor| cursor.try_skip_range()) {
+            self.close();
         }
     }
 }

@@ -15,6 +15,7 @@
 //! | `time_range` | filtering by time in a log with out-of-order timestamps ([`TimeRange`]) |
 //! | `ends` | the offsets of the first and last rows |
 //! | `cap` | a row cap divided fairly among partitions ([`CappedScan`]) |
+//! | `byte_limits` | ending a read at a size, in total and per partition ([`ByteLimits`]) |
 //! | `missing` | rows that were deleted before they were read ([`GapPolicy`]) |
 //! | `exact_cast` | casts that never change a value silently |
 //! | `read_format`, [`projection`], `resolve` | a reader's formats and column names, and the columns they produce ([`ColumnRequest`]) |
@@ -50,6 +51,7 @@
 //!
 //! The values themselves are converted by the crates `columns` and `codecs`.
 
+mod byte_limits;
 mod cap;
 mod cell_bytes;
 mod chunk_decoder;
@@ -99,6 +101,7 @@ mod stored;
 mod time_range;
 mod untyped;
 
+pub use byte_limits::ByteLimits;
 pub use cap::CappedScan;
 pub use chunks::ScanProgress;
 pub use decode_failures::DecodeWarnings;

@@ -1,5 +1,6 @@
 //! Reads a scan, batch by batch.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow_array::{RecordBatch, RecordBatchReader};
@@ -10,6 +11,7 @@ use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
 use super::ScanError;
+use super::byte_limits::ByteLimits;
 use super::chunk_decoder::ChunkDecoder;
 use super::chunks::{ChunkReader, ScanProgress};
 use super::column::compacted;
@@ -114,6 +116,7 @@ impl TopicScan {
             deferred_error: None,
             notices: DecodeWarnings::default(),
             has_misfits: false,
+            has_next_offsets: false,
         }
     }
 
@@ -230,12 +233,19 @@ pub struct ScanReader {
     deferred_error: Option<ScanError>,
     notices: DecodeWarnings,
     has_misfits: bool,
+    has_next_offsets: bool,
 }
 
 impl ScanReader {
     /// Marks this read as a [sample](super::source::RangeReadOptions::is_sample).
     pub(super) fn sampling(mut self) -> ScanReader {
         self.chunks.options.is_sample = true;
+        self
+    }
+
+    /// Makes a reader that has not started end normally at these limits. See [`ScanReader::next_offsets`].
+    pub fn with_byte_limits(mut self, limits: ByteLimits) -> ScanReader {
+        self.chunks.set_byte_limits(limits, &self.schema);
         self
     }
 
@@ -265,6 +275,15 @@ impl ScanReader {
         self.last_row
     }
 
+    /// Returns the offset at which another read must resume, for each partition that this read has reached. A range that
+    /// was read completely reports its end. After [`ScanError::Outgrown`], the offsets before these must be read again,
+    /// and include the value that did not match.
+    ///
+    /// Returns `None` before the end of the read, and if the row limit or another error has stopped it.
+    pub fn next_offsets(&self) -> Option<&BTreeMap<i32, Offset>> {
+        self.has_next_offsets.then_some(&self.chunks.next_offsets)
+    }
+
     /// Returns whether the reader stopped because it reached its row limit or an error.
     pub fn has_stopped_early(&self) -> bool {
         self.rows_until_limit == 0
@@ -288,7 +307,10 @@ impl ScanReader {
     /// [`ScanError::Gone`] for deleted rows under [`GapPolicy::Fail`](super::GapPolicy::Fail), and errors of reading, decompressing and decoding. The rows
     /// before a record that cannot be decoded are returned first.
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, ScanError> {
+        let was_stopped = self.has_stopped_early();
         let next = self.try_next();
+        self.has_next_offsets |= !was_stopped && matches!(next, Ok(None) | Err(ScanError::Outgrown));
+
         if next.is_err() {
             self.rows_until_limit = 0;
             self.ready = None;
@@ -328,6 +350,8 @@ impl ScanReader {
             return match self.unreturned_selected_rows.saturating_sub(self.chunks.lost_selected_rows) {
                 0 if self.decoder.outgrown.as_ref().is_some_and(|parts| !parts.is_empty()) => Err(ScanError::Outgrown),
                 0 => Ok(None),
+                // The remaining selected rows may lie beyond the limit.
+                _ if self.chunks.has_exceeded_byte_limit => Ok(None),
                 records => Err(ScanError::Compacted { topic: self.chunks.source.topic().to_owned(), records }),
             };
         };

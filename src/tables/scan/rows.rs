@@ -31,7 +31,7 @@ use strandline_codecs::{KEY, SchemaBuilder};
 use strandline_columns::{BadValue, JsonBuilder, MismatchReason, TypeMismatch, lists};
 
 /// The maximum decompressed size of a batch, and the size at which a block is flushed. Arrow views use 32-bit offsets.
-const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
+pub(super) const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
 /// The advice given when a valid value does not match an inferred type.
 const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so pass a schema that covers all values";

@@ -46,6 +46,8 @@ pub struct RangeReadOptions {
     pub read_committed: bool,
     /// How much the reader expects to consume.
     pub demand: FetchDemand,
+    /// How many bytes of each range the reader expects to consume. This limits the read-ahead, but never the result.
+    pub range_demand_bytes: Option<usize>,
     /// Whether this read is a sample for a later read. A remote source caches sampled batches.
     pub is_sample: bool,
 }
@@ -57,6 +59,12 @@ pub trait PartitionCursor: Send {
     /// # Errors
     /// Fails if the log or the cluster cannot be read. The cursor must not be used after an error.
     fn next(&mut self) -> Result<Option<RawRecordBatches>, ScanError>;
+
+    /// Skips the rest of the range whose batches were just returned, and keeps the read-ahead of the following ranges.
+    /// Returns `false` if the caller must open a new cursor for those ranges instead.
+    fn try_skip_range(&mut self) -> bool {
+        false
+    }
 }
 
 /// The partitions of one topic. Calls may block on a disk or a cluster.
