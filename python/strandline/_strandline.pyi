@@ -7513,6 +7513,9 @@ class NativeScan:
         """Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
         types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
         inferred column, and `outgrown` is set.
+
+        The iteration also ends with the row that exceeds `max_bytes`, and each partition with the row that exceeds
+        `max_partition_bytes`. The next read must then start at `next_offsets`.
         """
     def widening_batches(self, views: bool) -> NativeBatches:
         """Like `batches` with `whole`, for a caller that keeps every batch. If `outgrown` is set at the end, rows are missing,
