@@ -104,6 +104,8 @@ class Reader:
         # The cached result of `empty`, and the schema revision that it was built from.
         self._empty: pa.Table | None = None
         self._empty_revision = 0
+        # The maximum length of the next range, for each partition in which a read has ended early.
+        self._max_range_lengths: dict[int, int] = {}
 
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
@@ -144,9 +146,19 @@ class Reader:
         return self._empty
 
     def read_within(self, ranges: Ranges, max_bytes: int, max_partition_bytes: int) -> RowsRead:
-        """Return the first rows of these ranges, up to and including the row that exceeds each limit."""
-        request = _ReadRequest(ranges, max_bytes, max_partition_bytes)
+        """Return the first rows of these ranges, at most up to and including the row that exceeds each limit."""
+        # A scan samples keys and schema IDs throughout its ranges, and fetches by compressed size. With large records,
+        # a range that extends far beyond the limits would download many times what the read returns.
+        bounded_ranges = {
+            partition: (start, min(end, start + self._max_range_lengths.get(partition, end)))
+            for partition, (start, end) in ranges.items()
+        }
+        request = _ReadRequest(bounded_ranges, max_bytes, max_partition_bytes)
         rows = self._read(request)
+
+        for partition, (start, end) in request.ranges.items():
+            if start < end < ranges[partition][1]:
+                self._max_range_lengths[partition] = 2 * (end - start)
         return RowsRead(rows, request.ranges)
 
     def read(self, ranges: Ranges) -> pa.Table:

@@ -10,6 +10,7 @@ import pytest
 
 import strandline as sl
 from strandline.pipeline._inputs import Reader
+from support.link import linked_cluster
 from support.pipelines import run, send
 
 RECORD_BYTES = 1_000_000
@@ -144,3 +145,20 @@ def test_record_that_exceeds_the_budget_is_processed(cluster: sl.Cluster, window
     )
 
     assert job.run(until="end").written == 3
+
+
+def test_backlog_of_large_records_is_not_downloaded_once_per_read() -> None:
+    value = "x" * 100_000
+    records = 200
+    with linked_cluster() as (cluster, link), sl.connect(link.address) as remote:
+        with cluster.producer(compression_type="none") as producer:
+            for number in range(records):
+                producer.send("in", value, key={"id": number})
+        inputs = sl.rows("in", key_format="json", value_format="text")
+
+        job = remote.pipeline(
+            "p", lambda events: events.select(["offset"]), inputs=inputs, output="out", memory=8 << 20
+        )
+
+        assert job.run(until="latest", check=False).written == records
+        assert link.downloaded < 10 * records * len(value)
