@@ -135,7 +135,7 @@ def _status_summary(status: TopicStatus) -> str:
 
 
 def _status_row(partition: PartitionStatus) -> tuple[object, ...]:
-    behind = (
+    lagging_followers = (
         f"{broker}: {'unknown' if lag is None else _text(lag)}"
         for broker, lag in partition.lag.items()
         if lag != 0 and broker != partition.leader
@@ -148,7 +148,7 @@ def _status_row(partition: PartitionStatus) -> tuple[object, ...]:
         ", ".join(map(str, partition.isr)),
         _or_none(partition.earliest_offset),
         _or_none(partition.latest_offset),
-        ", ".join(behind),
+        ", ".join(lagging_followers),
     )
 
 
@@ -205,6 +205,7 @@ def _decoded(message: Message) -> _DecodedParts:
     headers = {key for key, _ in message.headers}
     parts: tuple[tuple[Literal["key", "value"], bytes | None], ...] = (("key", message.key), ("value", message.value))
     for part, data in parts:
+        # A schema ID is either in a header, or in a prefix that starts with a zero byte.
         if data is not None and (data[:1] == b"\0" or f"__{part}_schema_id" in headers):
             try:
                 text = repr(in_time(partial(message.decode, part)))

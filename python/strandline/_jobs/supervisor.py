@@ -69,15 +69,16 @@ class Supervisor:
         self.is_done = False
 
         job._stop_earlier_run()
-        self.run = self._start_run(None)
+        self.run = self._start_run(previous=None)
 
     def _start_run(self, previous: Run[Any] | None) -> Run[Any]:
-        runner = self._job._new_runner(None)
-        runner.lists_failure = True
+        """Start a run in the background. A restart keeps the `previous` run's health, positions and counters."""
+        runner = self._job._new_runner(until=None)
+        runner.creates_topic_on_failure = True
         runner.service_started_at = self._service_started_at
         runner.watchdog.stall_timeout = self._stall_timeout
         if self._has_upstream:
-            runner.quiet_wait = _QUIET_WAIT
+            runner.wait_warning_delay = _QUIET_WAIT
 
         if previous is not None:
             runner.health = previous._runner.health
@@ -89,6 +90,7 @@ class Supervisor:
         self._started_at = monotonic()
         self._restart_at = None
         self._listed_state = None
+        # Cancel the wait for the job's start, so that the supervisor never blocks.
         return Run(runner, is_cancelled=lambda: True)
 
     def check(self) -> None:
@@ -104,15 +106,18 @@ class Supervisor:
                 self._restart_at = monotonic() + FIRST_DELAY
 
     def _schedule_restart(self) -> None:
+        """Decide when to restart an ended run: soon after a takeover, with backoff after a failure, or never."""
         runner = self.run._runner
-        first = runner.publisher.first
-        if not self._was_listed and first is not None and first.outcome != "foreign":
+        # Remember that the job was in the cluster's job listing, so that a later absence counts as a deletion.
+        first_response = runner.publisher.first
+        if not self._was_listed and first_response is not None and first_response.outcome != "foreign":
             self._was_listed = True
-            self._predecessor_run_id = first.owner
+            self._predecessor_run_id = first_response.owner
 
         if runner.was_replaced:
             self._restart_at = monotonic() + FIRST_DELAY
         elif runner.state == "failed":
+            # A run that worked for longer than the maximum delay resets the backoff.
             if (runner.health.last_success or 0) > self._started_at + MAX_DELAY:
                 self._restart_delay = FIRST_DELAY
             LOG.warning("%s will restart in %g s", runner.title, self._restart_delay)
@@ -127,6 +132,8 @@ class Supervisor:
         if not runner.publishes_status:
             return True
 
+        # A job that was in the cluster's job listing, or was taken over, may since have been deleted or be running
+        # elsewhere. Restarting it without knowing its status could undo that.
         requires_status = self._was_listed or runner.was_replaced
         try:
             listing = registry.read(self._job._client, [self._job.name], timeout=_TIMEOUT)
@@ -141,14 +148,17 @@ class Supervisor:
         if listing.jobs:
             return self._may_replace(listing.jobs[0])
         if self._was_listed:
-            self._stand_by("stopped", "will not be restarted, because it was deleted")
+            self._report_no_restart("stopped", "will not be restarted, because it was deleted")
             self.is_done = True
         elif runner.was_replaced:
-            self._stand_by("failed", "cannot be taken back, because it has no status: restart the service")
+            self._report_no_restart("failed", "cannot be taken back, because it has no status: restart the service")
         return not requires_status
 
     def _may_replace(self, listed: ListedJob) -> bool:
-        """Return whether a new run may replace the run in the cluster's job listing."""
+        """Return whether a new run may replace the run in the cluster's job listing.
+
+        A run that started after this service is replaced only once it has been inactive for a while.
+        """
         runner = self.run._runner
         listed_state = _ListedState(listed["run"], listed["state"])
         if listed_state != self._listed_state:
@@ -159,17 +169,18 @@ class Supervisor:
         if listed["run"] in self._own_run_ids:
             # A sink's checkpoint is in its database, where a run on another cluster can claim it.
             if runner.was_replaced and unchanged_for >= TAKEBACK_DELAY:
-                self._stand_by("failed", "was taken over by a process that this cluster does not list")
+                self._report_no_restart("failed", "was taken over by a process that this cluster does not list")
             return not runner.was_replaced
+        # Do not defer to a run that is older than this service, or to a job of another kind.
         if listed["kind"] != runner.kind or self._predates_service(listed):
             return True
 
         if listed["state"] in ("running", "waiting", "retrying"):
-            self._stand_by("stopped", "is on standby, because another process has taken it over")
+            self._report_no_restart("stopped", "is on standby, because another process has taken it over")
             return False
         is_in_backoff = listed["state"] == "failed" and listed["service_age_ms"] is not None
         if is_in_backoff and unchanged_for < MAX_DELAY + TAKEBACK_DELAY:
-            self._stand_by("failed", "has failed in a newer service, which may restart it")
+            self._report_no_restart("failed", "has failed in a newer service, which may restart it")
             return False
 
         if unchanged_for < TAKEBACK_DELAY:
@@ -183,6 +194,6 @@ class Supervisor:
             return bool(self._predecessor_run_id) and listed["run"] == self._predecessor_run_id
         return listed["service_age_ms"] / 1000 > monotonic() - self._service_started_at + _SAME_AGE
 
-    def _stand_by(self, state: str, reason: str) -> None:
+    def _report_no_restart(self, state: str, reason: str) -> None:
         self.run._runner.final_state = state
         self.run._runner.log_once(reason, reason)

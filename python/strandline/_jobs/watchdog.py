@@ -123,6 +123,7 @@ class Watchdog:
         if (seconds := now - self._progressed_at) >= self.blocked_after:
             dependency = _awaited_by(self._thread_id)
             waits.append((seconds, self.descriptions.get(dependency, dependency)))
+        # Obstacles are waits that the job reports itself. Copy them, because its thread may change them.
         for obstacle, since in self._obstacles.copy().values():
             if obstacle.is_definite or now - since >= self.blocked_after:
                 waits.append((now - since, obstacle.reason))

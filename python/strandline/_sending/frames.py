@@ -92,28 +92,37 @@ class _Columns:
         return column
 
     def _convert_cells(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:
+        """Convert a column of Python objects to Arrow, according to its role in the record and the value format."""
         import pyarrow as pa
 
         if name == self.headers:
             return _headers(cells, name)
         if name in (*self.record_part_columns, self.timestamp):
-            return _whole_cells(cells, name, of_pandas, name in self.keys, name == self.timestamp)
+            return _convert_record_part(
+                cells, name, of_pandas, is_key=name in self.keys, is_timestamp=name == self.timestamp
+            )
 
         if of_pandas and self.is_json and self.is_field(name):
             cells = with_text_names(cells)
 
-        is_typed = not self.is_field(name) or self.is_for_query
-        if is_typed and self.is_field(name) and self.value_format == "avro" and groups_of(cells) == {Decimal, int}:
+        # A column that is not a value field, or that a query reads, needs one Arrow type for all of its cells.
+        needs_single_type = not self.is_field(name) or self.is_for_query
+        if (
+            needs_single_type
+            and self.is_field(name)
+            and self.value_format == "avro"
+            and groups_of(cells) == {Decimal, int}
+        ):
             # In pandas, the sum of no decimals is the integer 0.
             self.cell_notes[name] = _MAY_BE_TEXT
             return Typed(is_json=False, nan_is_null=of_pandas).column(cells)
-        if is_typed and self.is_field(name) and self.value_format is not None:
+        if needs_single_type and self.is_field(name) and self.value_format is not None:
             # A struct would merge the keys of different dicts, so each dict would be written with the others' keys.
             has_same_fields = has_one_type(cells, merges_numbers=True, merges_names=False)
-            is_typed = has_same_fields or not has_one_type(cells, merges_numbers=True)
-            is_typed = is_typed and (self.is_json or not _has_mixed_precision(cells))
+            needs_single_type = has_same_fields or not has_one_type(cells, merges_numbers=True)
+            needs_single_type = needs_single_type and (self.is_json or not _has_mixed_precision(cells))
 
-        if is_typed:
+        if needs_single_type:
             # pyarrow ignores NumPy masks.
             cells = [cell.tolist() if type(cell).__name__ == "MaskedArray" else cell for cell in cells]
             if (column := self._as_one_array(cells, name, of_pandas)) is not None:
@@ -162,8 +171,8 @@ class _Columns:
             warnings.warn(f"{problem}: remove this lone surrogate to keep the column's type", stacklevel=6)
             return pa.array(self.texts(cells, name), pa.large_string())
 
-        is_foreign = has_foreign_nulls(cells) or has_foreign_parts(cells)
-        self.cell_notes.setdefault(name, _MAY_BE_TEXT if is_foreign else "objects")
+        has_foreign_values = has_foreign_nulls(cells) or has_foreign_parts(cells)
+        self.cell_notes.setdefault(name, _MAY_BE_TEXT if has_foreign_values else "objects")
         return column
 
     def _is_one_array(self, cells: list[Any], is_key: bool, of_pandas: bool) -> bool:
@@ -278,6 +287,7 @@ def _of_rows(rows: Sequence[Mapping[Any, object]], columns: _Columns, values: li
         name = key if isinstance(key, str) else written(key).strip('"')
         if name in arrays:
             raise ValueError(f"two fields are named {name!r} as text: rename one of them")
+        # With a schema, a missing field differs from a null one.
         absent = Absent() if not columns.is_json and columns.is_field(name) else None
         try:
             arrays[name] = columns.of_objects([row.get(key, absent) for row in rows], name, of_pandas=False)
@@ -319,7 +329,9 @@ def _with_wider_decimals(column: pyarrow.Array) -> pyarrow.Array:
     return replaced(pa.table({"": column}), pa.types.is_decimal128, with_more_digits)[0].combine_chunks()
 
 
-def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool) -> pyarrow.Array:
+def _convert_record_part(
+    cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_timestamp: bool
+) -> pyarrow.Array:
     """Convert cells that each form an entire key, value, timestamp or partition."""
     import pyarrow as pa
 
@@ -327,13 +339,15 @@ def _whole_cells(cells: list[Any], name: str, of_pandas: bool, is_key: bool, is_
     groups = groups_of(cells)
     # pyarrow converts datetimes that follow a date to dates, and integers among floats to floats, which changes key
     # bytes.
-    has_fractions = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)
-    if (dt.date not in groups or len(groups) == 1) and not has_fractions:
+    mixes_key_numbers = is_key and not of_pandas and groups == {int, float} and all(cell == cell for cell in cells)
+    mixes_dates = dt.date in groups and len(groups) > 1
+    if not mixes_dates and not mixes_key_numbers:
         with suppress(pa.ArrowException, TypeError, ValueError, OverflowError):
             nan_is_null = of_pandas or is_timestamp or not groups <= {int, float}
             return pa.array(cells, from_pandas=True) if is_key else single(cells, nan_is_null)
 
     if groups == {int}:
+        # The integers overflowed int64, but may still fit in uint64.
         with suppress(pa.ArrowException, OverflowError):
             return pa.array(cells, pa.uint64(), from_pandas=True)
         raise ValueError(f"column {name!r} has integers that do not fit in 64 bits: convert them to text")
@@ -360,6 +374,7 @@ def _headers(cells: list[Any], name: str) -> pyarrow.Array:
 
 
 def _convert_frame(data: object, columns: _Columns) -> object:
+    """Check a DataFrame's key columns, and convert the DataFrame if its own Arrow export is unsuitable."""
     pandas = imported("pandas")
     polars = imported("polars")
     keys = columns.keys
@@ -382,7 +397,7 @@ def _convert_frame(data: object, columns: _Columns) -> object:
         for name in {*keys} & {*data.columns}:
             if data[name].null_count() and data[name].dtype.is_float():
                 warn_of_whole_floats(data[name].drop_nulls()[:1000].to_list(), name)
-        return _of_polars(data, columns)
+        return _convert_polars(data, columns)
     elif polars is not None and isinstance(data, polars.LazyFrame):
         return _stream_lazy_frame(data)
     elif (datasets := imported("pyarrow.dataset")) is not None and isinstance(data, datasets.Dataset):
@@ -396,11 +411,12 @@ def _convert_frame(data: object, columns: _Columns) -> object:
 
 
 def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table:
+    """Convert a pandas DataFrame and its index. "Special" columns, which pyarrow mishandles, are converted apart."""
     import pyarrow as pa
 
     names = [str(name) for name in frame.columns]
-    levels = _levels(frame, names)
-    names += levels
+    index_columns = _index_columns(frame, names)
+    names += index_columns
     if len(set(names)) < len(names):
         duplicate = next(name for position, name in enumerate(names) if name in names[:position])
         raise ValueError(f"two columns are named {duplicate!r}: rename one of them")
@@ -423,12 +439,12 @@ def _convert_pandas(frame: pandas.DataFrame, columns: _Columns) -> pyarrow.Table
             if columns.allow_nan:
                 arrays[position] = arrays[position].fill_null(math.nan)
 
-    special |= {frame.shape[1] + position: values for position, values in enumerate(levels.values())}
+    special |= {frame.shape[1] + position: values for position, values in enumerate(index_columns.values())}
     arrays |= {position: _column(series, names[position], columns) for position, series in special.items()}
     return columns.table([arrays[position] for position in range(len(names))], names)
 
 
-def _levels(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
+def _index_columns(frame: pandas.DataFrame, names: list[str]) -> dict[str, pandas.Series]:
     """Return the index levels as columns named as in `reset_index`, or nothing if the index is just row numbers."""
     import pandas as pd
 
@@ -463,6 +479,7 @@ def _is_special(dtype: Any) -> bool:
 
 
 def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Array:
+    """Convert a pandas column, including the dtypes that pyarrow converts incorrectly or not at all."""
     import pandas as pd
     import pyarrow as pa
 
@@ -489,6 +506,7 @@ def _column(series: pandas.Series, name: str, columns: _Columns) -> pyarrow.Arra
             f"column {name!r} has complex numbers, which JSON does not support: send their real and imaginary parts"
         )
     if dtype.kind == "f":
+        # This float type has no Arrow equivalent, so it is accepted only if float64 represents every value.
         double = series.astype("float64")
         if not ((double == series) | missing).all():
             raise ValueError(f"column {name!r} is {dtype}, and has a number that float64 would round: convert it first")
@@ -561,7 +579,8 @@ def _special_columns(schema: polars.Schema) -> list[str]:
     return [name for name, dtype in schema.items() if is_special(dtype)]
 
 
-def _of_polars(frame: polars.DataFrame, columns: _Columns) -> object:
+def _convert_polars(frame: polars.DataFrame, columns: _Columns) -> object:
+    """Convert the "special" polars columns, which cannot be sent as they are, to typed arrays or JSON strings."""
     import polars as pl
 
     special = _special_columns(frame.schema)

@@ -67,12 +67,15 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
     aliases: list[_Alias] = []
 
     for index, (term, scope) in enumerate(terms):
+        # A term is a name (a tuple of words) or a symbol, with "'" for a string literal. `before` lists the nearest
+        # first.
         before = [neighbor for neighbor, _ in terms[max(0, index - 2) : index]][::-1]
         after = [neighbor for neighbor, _ in terms[index + 1 : index + 5] if neighbor != ("not",)]
         match term, before, after:
             case ("as",), [source, *outer], [(alias,), *_]:
                 is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
                 aliases.append(_Alias(alias, (*source,) if is_column else None, scope))
+            # A type name or an operand of a cast is not compared as text.
             case _, ["::", *_], _:
                 pass
             case _, _, ["::", *_]:
@@ -112,6 +115,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
         scope = tuple(position for position in open_parentheses if position is not None)
         word = token.text.lower()
         match [term for term, _ in terms[-3:]]:
+            # Extend a dotted name.
             case [*_, tuple() as name, "."] if token.is_word:
                 terms[-2:] = [((*name, word), scope)]
             case [("min" | "max",), "(", tuple() as name] if word == ")":
@@ -122,6 +126,7 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
             case _ if token.is_word:
                 terms.append(((word,), scope))
             case _:
+                # A parameter counts as a string literal if any parameter is text.
                 terms.append(("'" if has_text_params and word in ("?", "$") else word, scope))
 
         if word == "(" and not token.is_word:
@@ -160,12 +165,12 @@ def for_binding(
     query: str,
     read: syntax.Reads,
     scans: list[NativeScan],
-    of_auto: list[NativeScan],
+    auto_format_scans: list[NativeScan],
     options: Mapping[str, Any],
 ) -> Iterator[str]:
     """Yield hints that may explain why DuckDB could not bind a column or function in a query on these scans.
 
-    `of_auto` contains the scans whose value format was detected by "auto". `options` are the read options.
+    `auto_format_scans` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
     names = [term for term, _ in _terms(duckdb, query, has_text_params=False) if isinstance(term, tuple)]
     unknown = _unknown_columns(read, scans)
@@ -174,17 +179,19 @@ def for_binding(
         yield _HEADER_COLUMNS
     has_unknown_field = len(unknown) > len(unknown_headers)
 
-    for scan in of_auto:
-        if scan.formats[1] == "text" and scan.has_json_lists():
+    for scan in auto_format_scans:
+        _, value_format = scan.formats
+        if value_format == "text" and scan.has_json_lists():
             option = 'value_format="json-list" (in a view, to a scan of the input)'
             yield f"Topic {scan.topic} {_JSON_LISTS}: pass {option}, and {_unnest_advice(scan)}"
-        elif reason := _WITHOUT_FIELDS.get(scan.formats[1]):
+        elif reason := _WITHOUT_FIELDS.get(value_format):
             yield f"Topic {scan.topic} {reason}"
     for scan in scans:
         fields = {name for name, content in scan.columns if content == "field"}
-        if scan.formats[1] == "json-list" and has_unknown_field:
+        _, value_format = scan.formats
+        if value_format == "json-list" and has_unknown_field:
             yield f"Topic {scan.topic} has a list of objects in its value column: {_unnest_advice(scan)}"
-        if scan.formats[1] == "json" and fields == {"schema", "payload"}:
+        if value_format == "json" and fields == {"schema", "payload"}:
             yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
         for column in unparsed_dates(scan, names):
             yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"

@@ -27,6 +27,7 @@ def first_missing(client: Connected, inputs: Iterable[Name], *, are_tables: bool
 
 
 def _obstacle_for(client: Connected, name: Name, *, is_table: bool) -> Obstacle | None:
+    """Return why a job waits for a table whose view or capture does not provide it, or `None` for other names."""
     if len(name) < 2 or not topics.is_topic_name(name[0]):
         return None
 
@@ -37,14 +38,15 @@ def _obstacle_for(client: Connected, name: Name, *, is_table: bool) -> Obstacle 
     if not is_view and not is_table:
         return None
 
-    known = client.topics()
-    if ".".join(name) in known or any(job_tables.jobs_of(name, known)):
+    known_topics = client.topics()
+    if ".".join(name) in known_topics or any(job_tables.jobs_of(name, known_topics)):
         return None
     # A service starts a table's readers before its writer.
     return Obstacle(f"table {'.'.join(name)}, whose job {job!r} does not exist: check the name, or run it")
 
 
 def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:
+    """Return why a job waits for `CAPTURE.TABLE`, if that capture exists but does not include the table."""
     from strandline._sql import capture_tables
 
     capture = name[0]

@@ -134,22 +134,23 @@ class Ledger:
         """Drain the inbox, and return the messages that are not already done."""
         admitted: list[Message] = []
         index = 0
-        for name, first, end, size, epoch in _offset_ranges(self.inbox):
-            progress = self._partitions[name]
+        for partition, first, end, size, epoch in _offset_ranges(self.inbox):
+            progress = self._partitions[partition]
             messages = self.inbox[index : index + end - first]
             index += end - first
             if first < progress.next_offset:
                 # The consumer has rewound to reprocess these messages.
                 progress.inherited_done_ranges.clear()
 
-            opened = [(name, first, end, size, epoch)]
+            admitted_ranges = [(partition, first, end, size, epoch)]
             if progress.inherited_done_ranges:
+                # The committed metadata lists messages that the partition's previous owner has finished. Skip those.
                 messages = progress.without_inherited(messages)
-                opened = _offset_ranges(messages)
+                admitted_ranges = _offset_ranges(messages)
             with self._lock:
-                for _, opened_first, opened_end, opened_size, _ in opened:
-                    progress.open_offsets.add(opened_first, opened_end)
-                    progress.open_bytes += opened_size
+                for _, range_first, range_end, range_bytes, _ in admitted_ranges:
+                    progress.open_offsets.add(range_first, range_end)
+                    progress.open_bytes += range_bytes
             progress.advance(end, epoch)
             admitted += messages
 
@@ -256,7 +257,11 @@ def encode_done_ranges(offset: int, done: list[Range]) -> str:
 
 
 def decode_done_ranges(committed: CommittedOffset) -> list[Range]:
-    """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata."""
+    """Decode the done ranges from commit metadata. Return an empty list if another application wrote the metadata.
+
+    Ranges are inclusive, and relative to the committed offset. They are stored as plain text, such as `1-3,7`, or as
+    the deflated distances between consecutive bounds.
+    """
     text = committed.metadata
     bounds: list[int] = []
     if re.fullmatch(rf"{PLAIN}\d{{1,18}}(-\d{{1,18}})?(,\d{{1,18}}(-\d{{1,18}})?)*", text):
@@ -271,6 +276,7 @@ def decode_done_ranges(committed: CommittedOffset) -> list[Range]:
         except (ValueError, zlib.error):
             return []
 
+    # Valid bounds come in pairs, and never decrease.
     if len(bounds) % 2 or any(after < before for before, after in pairwise([0, *bounds])):
         return []
     offsets = [committed.offset + bound for bound in bounds]

@@ -32,7 +32,7 @@ from strandline.explore import _comparison as comparison, _offsets as offsets
 from strandline.explore._explorer import Explorer, Options
 from strandline.explore._launcher import Launcher
 from strandline.explore._report import ExplorationError, Finding, Report, Result
-from strandline.explore._rules import Habits, Rules, early_ends
+from strandline.explore._rules import BaselineProfile, Rules, early_ends
 from strandline.explore._run import Run
 from strandline.explore._schedule import AT_LINES, KINDS, parse
 from strandline.explore._trial import TICK, Trial
@@ -148,6 +148,7 @@ def explore(
         raise ValueError(f"kinds is {kinds!r}: it must be a list of values from {', '.join(KINDS)}")
 
     if workers is None:
+        # With `reset`, the program keeps state outside its run's directory, which concurrent runs would share.
         workers = 1 if reset else min(max(2 * (os.cpu_count() or 1), 4), 8)
     timeout = convert.seconds("timeout", timeout)
     trace = convert.paths("trace", trace)
@@ -160,19 +161,20 @@ def explore(
     if fixed_schedule and not callable(program) and any(fault.kind in AT_LINES for fault in fixed_schedule):
         raise ValueError(f"schedule is {schedule!r}: a command is not traced, so it supports only request faults")
 
+    # `KINDS` is in search order, whatever the order of the argument.
     selected_kinds = [kind for kind in KINDS if kind in kinds]
     options = Options(
-        outcome,
-        reset,
-        expect,
-        fixed_schedule,
-        faults,
-        selected_kinds,
-        max_runs,
-        repeats,
-        workers,
-        find_all,
-        allow_stuck,
+        outcome=outcome,
+        reset=reset,
+        expect=expect,
+        schedule=fixed_schedule,
+        faults=faults,
+        kinds=selected_kinds,
+        max_runs=max_runs,
+        repeats=repeats,
+        workers=workers,
+        find_all=find_all,
+        allow_stuck=allow_stuck,
     )
 
     with ExitStack() as stack:
@@ -183,7 +185,9 @@ def explore(
             fill(seeded, seed)
 
         launcher.wait_ready()
-        rules = Rules(timeout, 10 * timeout, done, seeded_topics=offsets.filled_topics(seeded))
+        rules = Rules(
+            stall_timeout=timeout, total_timeout=10 * timeout, done=done, seeded_topics=offsets.filled_topics(seeded)
+        )
         return Explorer(seeded, launcher, directory, rules, options).explore()
 
 
@@ -271,16 +275,22 @@ def replay(
         if rewind:
             offsets.rewind(recorded.admin())
 
-        rules = Rules(timeout, math.inf, done, is_traced=False, seeded_topics=offsets.filled_topics(recorded))
+        rules = Rules(
+            stall_timeout=timeout,
+            total_timeout=math.inf,
+            done=done,
+            is_traced=False,
+            seeded_topics=offsets.filled_topics(recorded),
+        )
         forks = {name: stack.enter_context(recorded.fork()) for name in programs}
         written_topics: set[str] = set()
         read_topics: set[str] = set()
         for name, launcher in launchers.items():
             launcher.wait_ready()
-            with closing(Trial(forks[name], launcher, directory / name, rules, Habits())) as trial:
+            with closing(Trial(forks[name], launcher, directory / name, rules, BaselineProfile())) as trial:
                 if reset is not None:
                     reset(trial.run)
-                for _ in trial.play(()):
+                for _ in trial.play(schedule=()):
                     time.sleep(TICK)
             if trial.stuck_reason:
                 raise ExplorationError(f"the {name} version does not finish even without faults: {trial.stuck_reason}")

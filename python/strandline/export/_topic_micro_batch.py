@@ -89,7 +89,10 @@ class TopicMicroBatchLoop:
         return self._context.new_target(layout["format"]).has_exported_rows(self._context.new_cursor())
 
     def _adopt_state(self) -> None:
-        """Update the checkpoint for this run, this topic and this target."""
+        """Update the checkpoint for this run, this topic and this target.
+
+        After a failover, the saved offsets are rewound to those that exist in this cluster.
+        """
 
         def rewound(offsets: dict[str, int]) -> dict[str, int]:
             return to_saved(self._cursor.rewound(from_saved(offsets)))
@@ -104,6 +107,7 @@ class TopicMicroBatchLoop:
         state["unfinished"] = state["unfinished"] and rewound(state["unfinished"])
         state["backfill"] = rewound(state.get("backfill", {}))
 
+        # These fields are left by a reset, and apply only to the first run after it.
         state.pop("is_reset", None)
         state.pop("layout", None)
         self._advance_offsets(self._cursor.positions)
@@ -120,21 +124,21 @@ class TopicMicroBatchLoop:
         cursor = self._cursor
         log = cursor.checked_log()
 
-        declared = self._reader.declared_paths(log._native)
-        known = state.get("declared") or columns.paths(self._target.columns(state))
-        added = [path for path in declared if path not in known]
-        first = from_saved(state["first"])
-        if known and added and cursor.positions != first:
-            restart = self._backfill_start(log._ranges, first)
-            action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added)}"
+        declared_paths = self._reader.declared_paths(log._native)
+        exported_paths = state.get("declared") or columns.paths(self._target.columns(state))
+        added_paths = [path for path in declared_paths if path not in exported_paths]
+        start_offsets = from_saved(state["first"])
+        if exported_paths and added_paths and cursor.positions != start_offsets:
+            restart_offsets = self._backfill_start(log._ranges, start_offsets)
+            action = f"is rereading topic {self._spec.topic} to backfill the new columns {', '.join(added_paths)}"
             self._reporter.log_once("backfill", f"{action}. Rows whose records have expired keep nulls there")
             state["backfill"] = dict(state["offsets"])
-            cursor.positions = restart
+            cursor.positions = restart_offsets
             # Crash: `declared` is saved only after the table's offsets have moved, so a restart plans this again.
             self._commit()
-            self._target.write(None, state, cursor, restart)
+            self._target.write(None, state, cursor, restart_offsets)
 
-        state["declared"] = declared
+        state["declared"] = declared_paths
 
     def _backfill_start(self, ranges: Ranges, first: dict[int, int]) -> dict[int, int]:
         """Return the export's first offsets, limited to the records that the topic still retains."""
@@ -154,10 +158,12 @@ class TopicMicroBatchLoop:
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""
         context = self._context
+        # Called only for its checks of the log, so that a problem is raised before the run counts as started.
         self._unread_records()
         context.reporter.note_begun()
 
         if self._state["unfinished"] is not None:
+            # The last micro-batch was checkpointed, but its rows may not have been written completely.
             self._rewrite_last_micro_batch()
 
         if context.until is not None:
@@ -214,8 +220,10 @@ class TopicMicroBatchLoop:
             rows = self._prepare_rows(batch)
             rejected = self._send_rejected(records, batch)
 
+            # Checkpoint the micro-batch's range and number before writing, so that a restart repeats exactly this one.
             self._advance_offsets(batch.ends)
             state["unfinished"] = to_saved(dict.fromkeys(batch.ends, 0) | self._cursor.positions)
+            # Numbers jump at each failover, so that two sites never use the same file name.
             earlier_micro_batches = len(self._cursor.lineage.failovers) * MICRO_BATCHES_PER_FAILOVER
             state["step"] = max(state["step"], earlier_micro_batches) + 1
             self._commit()
@@ -261,9 +269,12 @@ class TopicMicroBatchLoop:
         self._cursor.check_tombstones(unseen, self._state["unread_since"])
 
     def _without_superseded(self, batch: MicroBatch, records: NativeScan) -> MicroBatch:
-        """Drop superseded records that would stop the export, or that a backfill would write over newer rows."""
-        backfill = from_saved(self._state["backfill"])
-        is_backfill = bool(self._cursor.unread(backfill))
+        """Drop superseded records that would stop the export, or that a backfill would write over newer rows.
+
+        A record is superseded if a later one has the same key. `batch.misfits` lists the invalid records.
+        """
+        backfill_ends = from_saved(self._state["backfill"])
+        is_backfill = bool(self._cursor.unread(backfill_ends))
         would_stop = batch.misfits.num_rows > 0 and self._spec.errors == "raise"
         if not is_backfill and not would_stop:
             return batch
@@ -271,19 +282,20 @@ class TopicMicroBatchLoop:
         if self._superseded is None:
             self._superseded = Superseded(self._reader.for_keys(), self._spec.key, records)
 
-        misfits = batch.misfits
-        if misfits.num_rows:
-            before = batch.ends if would_stop else backfill
-            mask = self._superseded.mask(misfits["partition"], misfits["offset"], before)
-            batch = batch._replace(misfits=misfits.filter(pc.invert(mask)))
+        invalid_records = batch.misfits
+        if invalid_records.num_rows:
+            offset_limits = batch.ends if would_stop else backfill_ends
+            mask = self._superseded.mask(invalid_records["partition"], invalid_records["offset"], offset_limits)
+            batch = batch._replace(misfits=invalid_records.filter(pc.invert(mask)))
 
         if is_backfill and (rows := batch.rows) is not None:
-            rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill)))
+            rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill_ends)))
             batch = batch._replace(rows=rows if rows.num_rows else None)
         return batch
 
     def _prepare_rows(self, batch: MicroBatch) -> pa.Table | None:
         """Return the rows that a micro-batch writes, and record their columns in the checkpoint."""
+        # `misfits` lists the invalid records, in order.
         if batch.misfits.num_rows and self._spec.errors == "raise":
             partition, offset, reason = (column[0].as_py() for column in batch.misfits.columns)
             record = f"the record at offset {offset} of {self._spec.topic}-{partition}"
@@ -318,22 +330,24 @@ class TopicMicroBatchLoop:
         if not batch.misfits.num_rows:
             return 0
 
-        saved = from_saved(self._state["offsets"])
+        checkpoint_offsets = from_saved(self._state["offsets"])
         positions = zip(batch.misfits["partition"].to_pylist(), batch.misfits["offset"].to_pylist(), strict=True)
-        misfits = batch.misfits.filter([offset >= saved.get(partition, 0) for partition, offset in positions])
-        if misfits.num_rows < batch.misfits.num_rows:
+        new_invalid_records = batch.misfits.filter(
+            [offset >= checkpoint_offsets.get(partition, 0) for partition, offset in positions]
+        )
+        if new_invalid_records.num_rows < batch.misfits.num_rows:
             self._reporter.log_once(
                 "skipped", f"skipped a record on rereading it, because {batch.misfits['reason'][0]}"
             )
 
-        if misfits.num_rows:
+        if new_invalid_records.num_rows:
             topic = self._spec.rejected_topic
             self._log.create(topic)
-            for rejected in self._reader.rejections(records, misfits):
+            for rejected in self._reader.rejections(records, new_invalid_records):
                 self._log.send(topic, rejected)
-            self._reporter.log_once("rejected", f"sent a record to {topic}, because {misfits['reason'][0]}")
+            self._reporter.log_once("rejected", f"sent a record to {topic}, because {new_invalid_records['reason'][0]}")
 
-        count: int = misfits.num_rows
+        count: int = new_invalid_records.num_rows
         return count
 
     def _write(self, batch: MicroBatch, rows: pa.Table | None) -> None:

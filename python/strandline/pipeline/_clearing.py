@@ -23,18 +23,19 @@ _POLICY_ATTEMPTS = 100
 
 def clear_outputs(writer: MicroBatchWriter, outputs: list[str], saved: PipelineState) -> None:
     """Delete all records in these topics. If a topic policy forbids that, send a tombstone for each key instead."""
-    shared = [topic for topic in outputs if _may_have_foreign_records(writer, topic, saved)]
+    # Look for other producers' records first, because deleting removes the evidence.
+    topics_with_foreign_records = [topic for topic in outputs if _may_have_foreign_records(writer, topic, saved)]
 
-    restricted = []
+    undeletable_topics = []
     for topic in outputs:
         if delete_records(writer, topic):
             writer.note_cleared(topic)
-            if topic in shared:
+            if topic in topics_with_foreign_records:
                 _warn_of_foreign_records(writer, topic)
         else:
-            restricted.append(topic)
+            undeletable_topics.append(topic)
 
-    for topic in restricted:
+    for topic in undeletable_topics:
         _send_tombstones(writer, topic)
         LOG.warning(
             "%s clears topic %s with tombstones, because the cluster rejects a change of its cleanup.policy: consumers "
@@ -42,7 +43,7 @@ def clear_outputs(writer: MicroBatchWriter, outputs: list[str], saved: PipelineS
             writer.job.title,
             topic,
         )
-        if topic in shared:
+        if topic in topics_with_foreign_records:
             _warn_of_foreign_records(writer, topic)
 
 
@@ -75,6 +76,7 @@ def delete_records(writer: MicroBatchWriter, topic: str) -> bool:
         return True
 
     admin = client.admin()
+    # In DeleteRecords, the offset -1 means the high watermark.
     ends = {(topic, partition): -1 for partition in topics.ends(client.topic(topic))}
     try:
         configs = client.topic(topic).configs()

@@ -60,13 +60,13 @@ class PartitionClocks:
         may_be_truncated = any(
             ends[key] < max(buffer.next_offset, buffer.checked_offset) for key, buffer in buffers.items()
         )
-        may_idle = self.idle_tracker is not None and (
+        may_become_idle = self.idle_tracker is not None and (
             self._immediately_idle(fully_read, has_backlog) or self.idle_tracker.may_become_idle(fully_read)
         )
-        explains_wait = self._spec.window is not None and (
+        must_explain_wait = self._spec.window is not None and (
             is_due or self._context.until is not None or self._has_hidden_records
         )
-        if not (may_be_truncated or may_idle or explains_wait):
+        if not (may_be_truncated or may_become_idle or must_explain_wait):
             return fully_read
 
         drained = self._input_ends.at_high_watermarks(ends)
@@ -113,7 +113,11 @@ class PartitionClocks:
         return self._windows.held_bytes > self._spec.memory // 8
 
     def awaits_idle_timeout(self, *, has_moved: bool) -> bool:
-        """Return whether open windows are only waiting for a partition without new rows to become idle."""
+        """Return whether open windows are only waiting for a partition without new rows to become idle.
+
+        With `has_moved`, this also holds if those partitions are already idle, because their clocks may advance
+        further.
+        """
         tracker = self.idle_tracker
         if tracker is None or not self._windows.waiting:
             return False

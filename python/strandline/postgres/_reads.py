@@ -82,7 +82,7 @@ class Read:
         return self._saved_table["spelling"] is None
 
     @property
-    def can_follow(self) -> bool:
+    def accepts_changes(self) -> bool:
         """Whether the read is ready to accept changes from the stream."""
         return self.is_loaded or self.is_held
 
@@ -98,11 +98,11 @@ class Read:
         self.file.commit()
         return can_continue
 
-    def adopt_definition(self, table: Table, *, is_doubtful: bool = False) -> None:
+    def adopt_definition(self, table: Table, *, may_have_changed_rows: bool = False) -> None:
         """Adopt a new table definition, and restart the read if the table's rows may have changed."""
         has_same_rows = self._writer.follow_shape(table)
         self.table = table
-        if is_doubtful or not has_same_rows:
+        if may_have_changed_rows or not has_same_rows:
             self._saved_table["shape"] = table.shape
             self._restart_read()
 
@@ -139,6 +139,10 @@ class Read:
         self._writer.send(self.table, new_events.take())
 
     def _load_topic(self) -> Iterator[bool]:
+        """Load the topic's latest row for each key into the temporary file, and then start reading the table.
+
+        Yields `True` after each batch, meaning that the read can continue without waiting.
+        """
         topic = self._context.client.topic(self.table.topic)
         topics.await_markers(topic, topics.ends(topic), self._context.pause)
 
@@ -190,31 +194,37 @@ class Read:
         self.awaited = None
 
     def _set_first_marker(self) -> Iterator[bool]:
-        since = monotonic()
+        """Mark the current WAL position, and wait until all earlier changes to the table are streamed and visible.
+
+        A row that changes after the marker comes from the stream instead of the table. Yields `False` while waiting.
+        """
+        waiting_since = monotonic()
         while True:
             try:
                 self.table = catalog.describe_locked(self._db, self._context.spec, self.table).table
                 break
             except catalog.LOCK_ERRORS:
-                yield self._wait_for_lock(since)
+                yield self._wait_for_lock(waiting_since)
 
         self._writer.follow_shape(self.table)
         self._saved_table["shape"] = self.table.shape
         self._writer.commit()
 
         self.first_marker_lsn = source.flushed_end(self._db)
-        writers = source.writers(self._db, self.table)
+        open_transactions = source.writers(self._db, self.table)
         yield from self._await_stream(self.first_marker_lsn)
 
-        while writers := self._remaining_writers(writers):
-            pid = next(iter(writers.values()))
+        # A commit may be in the WAL but not yet visible, so wait for the transactions that wrote to the table.
+        while open_transactions := self._remaining_writers(open_transactions):
+            pid = next(iter(open_transactions.values()))
             yield self._schedule_retry(
-                since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}"
+                waiting_since, "a prepared transaction" if pid is None else f"the transaction of backend {pid}"
             )
         self.waits_for = None
 
         # Check the key encoding here too: the stream reveals a new one only if a row has changed since the migration.
         if self._saved_table["spelling"] != self.table.spelling and not self.is_held:
+            # The key encoding is unknown from here on, which holds back the table's changes until the read ends.
             self._saved_table["spelling"] = None
             self._writer.commit()
 
@@ -223,17 +233,22 @@ class Read:
         return {transaction: pid for transaction, pid in current_writers.items() if transaction in writers}
 
     def _compare_pieces(self) -> Iterator[bool]:
+        """Read the table in `ctid` ranges (pieces), and store the rows that differ from the topic.
+
+        Yields whether the read can continue without waiting.
+        """
         pieces = Pieces(self._db, self._context.spec)
-        since = monotonic()
+        waiting_since = monotonic()
         while not pieces.is_finished:
             try:
                 table, rows = pieces.read(self.table)
             except catalog.LOCK_ERRORS:
-                yield self._wait_for_lock(since)
+                yield self._wait_for_lock(waiting_since)
                 continue
 
-            since = monotonic()
+            waiting_since = monotonic()
             self.waits_for = None
+            # This restarts the read if a schema change may have altered the rows.
             self.adopt_definition(table)
             if rows:
                 for piece in events.of_piece(table, rows):

@@ -94,7 +94,10 @@ class Input(ABC):
         return any(ranges.get(partition, (0, 0))[1] < end for partition, (_, end) in self._log_ranges.items())
 
     def update(self, log: NativeScan, wanted: Collection[str] | None, *, must_load: bool = False) -> None:
-        """Catch up with the log, keeping the `wanted` columns."""
+        """Catch up with the log, keeping the `wanted` columns.
+
+        New records are applied incrementally if possible. Otherwise, or with `must_load`, the whole input is reloaded.
+        """
         self.has_changed = False
         records, since = self.source.since_start(log)
         can_advance = not must_load and not self._must_load(Scan(log))
@@ -103,8 +106,9 @@ class Input(ABC):
 
         if self.was_loaded:
             started_at = monotonic()
+            # Mark the input as not loaded, so that the next update starts over if this load fails.
             self._topic_id = None
-            self._load(records, wanted, is_thorough=must_load)
+            self._load(records, wanted, searches_all_records=must_load)
             self.has_changed = True
             self._has_lost_rows = False
             self._next_reinference_at = monotonic() + _REINFERENCE_REST * (monotonic() - started_at)
@@ -122,12 +126,14 @@ class Input(ABC):
         for partition, first, end in records.ranges:
             known_first, known_end = self.ranges.get(partition, (first, first))
             if first < known_first:
+                # The range starts before the loaded rows, which cannot be fixed by appending.
                 return False
             if first > known_first:
                 moved_starts[partition] = first
             if max(first, known_end) < end:
                 new_ranges.append((partition, known_end, end))
 
+        # `since` is a start time, which can expire rows even if no offset has changed.
         if not new_ranges and not moved_starts and since is None:
             return True
 
@@ -137,6 +143,7 @@ class Input(ABC):
         except errors.InvalidRecordError as error:
             self.decoding_error = str(error)
             return False
+        # The rows are too large for a DuckDB table, so reload them into a file that is streamed to DuckDB.
         except RowsTooLarge:
             self._start_streaming()
             return False
@@ -145,17 +152,17 @@ class Input(ABC):
         return True
 
     @abstractmethod
-    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
-        """Replace all rows. With `is_thorough`, search every record for fields instead of a sample."""
+    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
+        """Replace all rows. With `searches_all_records`, search every record for fields instead of a sample."""
 
     @abstractmethod
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         """Apply the `new` records, and remove the rows before the offsets in `starts` or the timestamp `since`."""
 
-    def _store_rows(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _store_rows(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
         """Store one row per record, with types that can represent all of them."""
         self.source.choose_columns(records, wanted)
-        if is_thorough:
+        if searches_all_records:
             self.source.widen(records)
         try:
             self._create_storage(records)
@@ -187,6 +194,7 @@ class Input(ABC):
         self._append(records)
 
     def _append(self, records: NativeScan) -> None:
+        """Decode records and append their rows, in chunks of about `_APPEND_BYTES`."""
         count = 0
         pending = []
         pending_bytes = 0
@@ -203,6 +211,7 @@ class Input(ABC):
             self.rows.append(pa.Table.from_batches(pending))
 
         self.has_changed |= count > 0
+        # A keyed input has already indexed and counted these records, when it read their keys.
         if not self.source.is_keyed:
             self.rows.index.append(count)
             self.read_count += count
@@ -224,13 +233,13 @@ class Input(ABC):
 class AllRecords(Input):
     """An input with one row per record."""
 
-    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
         if self.source.is_compacted():
             topic = self.source.topic.name
             name = topic if topic.isidentifier() else quoted(topic)
             problem = f"topic {topic} is compacted, so its records can disappear without notice"
             raise ValueError(f"{problem}: read it as latest.{name}, or as views.{name} if it is a view")
-        self._store_rows(records, wanted, is_thorough=is_thorough)
+        self._store_rows(records, wanted, searches_all_records=searches_all_records)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
         # Each condition begins with a plain comparison, which lets DuckDB skip most of the table.
@@ -252,18 +261,24 @@ class LatestRecords(Input):
 
     _loaded_heads = 0
 
-    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, is_thorough: bool) -> None:
+    def _load(self, records: NativeScan, wanted: Collection[str] | None, *, searches_all_records: bool) -> None:
         index = self.rows.index = RowIndex()
         self._read_keys(self.source.snapshot(records))
         self._loaded_heads = index.head_count()
-        self._store_rows(_added_records(records, index.commit()), wanted, is_thorough=is_thorough)
+        self._store_rows(_added_records(records, index.commit()), wanted, searches_all_records=searches_all_records)
 
     def _advance(self, records: NativeScan, new: NativeScan, starts: dict[int, int], since: int | None) -> None:
+        """Apply the `new` records to a keyed input, and expire the rows before the offsets in `starts`.
+
+        Raises `Outgrown` if the input must be reloaded instead.
+        """
         index = self.rows.index
+        # `head_count` is the number of distinct pairs of key and partition, including deleted keys.
         if index.head_count() > 4 * max(self._loaded_heads, len(index)) + _TOLERATED_TOMBSTONES:
             # A reload forgets the tombstones that compaction has removed from the topic.
             raise Outgrown
-        if self._read_keys(new) and self.source.is_compacted():
+        has_offset_gaps = self._read_keys(new)
+        if has_offset_gaps and self.source.is_compacted():
             # Compaction has reached the new records, so it may have removed tombstones that were never read.
             raise Outgrown
 

@@ -72,11 +72,13 @@ fn write_short<const N: usize>(text: &[u8], out: &mut Vec<u8>) -> bool {
         ((word ^ (ONES * 2)).wrapping_sub(ONES * 0x21) | (word ^ (ONES * u64::from(b'\\'))).wrapping_sub(ONES)) & !word
     };
 
+    // `escapes` tests eight bytes at a time, and sets a high bit if any is a control character, `"` or `\`.
     if (escapes(first) | escapes(last)) & (ONES << 7) != 0 {
         return false;
     }
 
     let start = out.len();
+    // Fill the longest possible output (16 bytes and two quotes) with quotes, then overwrite its inside.
     out.extend_from_slice(&[b'"'; 18]);
     let inside = &mut out[start + 1..][..text.len()];
     inside[..N].copy_from_slice(first);
@@ -187,6 +189,7 @@ impl Writer {
             };
 
             if !is_written {
+                // Undo the partial entry, and write it again with owned references, because Python code may run now.
                 self.out.truncate(entry_start);
                 let entry = next_entry(dict, &mut entry_position).ok_or_else(changed)?;
                 // SAFETY: the pointers were just read from the dict again.
@@ -209,6 +212,7 @@ impl Writer {
     /// Appends any value that `scalar` does not handle. The scalar fast path is inlined into the loops over elements.
     #[inline(never)]
     fn compound(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
+        // An integer reaches this point only if it does not fit in 64 bits.
         if value.is_exact_instance_of::<PyInt>() {
             self.out.extend_from_slice(value.str()?.to_str()?.as_bytes());
         } else if depth >= MAX_DEPTH {
@@ -218,16 +222,16 @@ impl Writer {
         } else if value.is_exact_instance_of::<PyDict>() {
             self.dict(value.cast_exact::<PyDict>()?, depth)?;
         } else if value.is_exact_instance_of::<PyList>() {
-            self.parts(*b"[]", value.cast_exact::<PyList>()?.iter(), |writer, item| writer.value(&item, depth + 1))?;
+            self.sequence(*b"[]", value.cast_exact::<PyList>()?.iter(), |writer, item| writer.value(&item, depth + 1))?;
         } else {
-            self.other(value, depth)?;
+            self.uncommon_value(value, depth)?;
         }
         Ok(())
     }
 
     /// Appends comma-separated elements between a pair of brackets.
     #[inline]
-    fn parts<T>(
+    fn sequence<T>(
         &mut self,
         [open, close]: [u8; 2],
         parts: impl Iterator<Item = T>,
@@ -243,12 +247,14 @@ impl Writer {
         Ok(())
     }
 
+    /// Appends a value of a less common type. Python's `plain` reduces any type that is not handled here to a simpler
+    /// value, and names the form of that value.
     #[inline(never)]
-    fn other(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
+    fn uncommon_value(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
         let py = value.py();
         let style = self.options.style;
         if let Ok(items) = value.cast_exact::<PyTuple>() {
-            return self.parts(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
+            return self.sequence(*b"[]", items.iter(), |writer, item| writer.value(&item, depth + 1));
         }
 
         let isoformat = |time: &Bound<'_, PyAny>| time.call_method0(intern!(py, "isoformat"))?.extract::<String>();
@@ -280,7 +286,7 @@ impl Writer {
                 "time" => time::restyled(plain.cast::<PyString>()?.to_str()?, style, &mut self.out),
                 "nanoseconds" => time::duration(plain.extract()?, style, &mut self.out),
                 "floats" => {
-                    self.parts(*b"[]", plain.cast::<PyBytes>()?.as_bytes().as_chunks().0.iter(), |writer, bytes| {
+                    self.sequence(*b"[]", plain.cast::<PyBytes>()?.as_bytes().as_chunks().0.iter(), |writer, bytes| {
                         write::float(f32::from_le_bytes(*bytes), writer.options, &mut writer.out);
                         Ok(())
                     })?

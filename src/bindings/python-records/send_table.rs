@@ -151,19 +151,21 @@ pub(crate) struct Arguments<'a, 'py> {
 }
 
 impl Table {
-    /// Validates the arguments and starts reading the data. `waits` is true for a blocking caller, which cannot modify
-    /// the data before it is sent and can afford to read a whole scan. It is false on an event loop.
+    /// Validates the arguments and starts reading the data. `is_blocking` is true for a blocking caller, which cannot
+    /// modify the data before it is sent and can afford to read a whole scan. It is false on an event loop.
     pub(crate) fn new(
         inner: &Arc<ProducerState>,
         schemas: &Schemas,
         data: &Bound<'_, PyAny>,
         arguments: Arguments<'_, '_>,
-        waits: bool,
+        is_blocking: bool,
     ) -> PyResult<Table> {
         let py = data.py();
         let Arguments { topic, mut options, keep_key, mut key, value, pace } = arguments;
-        let names_columns = !options.used().is_empty() || options.keeps_timestamp;
-        let array_arguments = (data, value.format, value.schema.is_some() || names_columns, options.allow_nan, !waits);
+        let uses_columns = !options.used().is_empty() || options.keeps_timestamp;
+        // A NumPy array becomes a table whose `value` column contains its serialized rows.
+        let array_arguments =
+            (data, value.format, value.schema.is_some() || uses_columns, options.allow_nan, !is_blocking);
         let array_table: Option<Bound<'_, PyAny>> = names::arrays::as_table.call(py, array_arguments)?.extract()?;
         if array_table.is_some() {
             options.value = KeyOrValueColumnMapping::Column("value".to_owned());
@@ -171,17 +173,17 @@ impl Table {
         let data = array_table.as_ref().unwrap_or(data);
 
         let has_default_key_format = key.format.is_none() && key.schema.is_none();
-        let is_framed =
+        let has_key_schema_format =
             matches!(key.format, Some("json-schema" | "avro" | "protobuf" | "plain-avro" | "plain-protobuf"))
                 || key.schema.is_some();
-        if is_framed && options.key == KeyOrValueColumnMapping::Null {
+        if has_key_schema_format && options.key == KeyOrValueColumnMapping::Null {
             return Err(PyValueError::new_err("key_format and key_schema need a key: name its columns with key="));
         }
         if options.allow_nan && value.schema.is_some() {
             return Err(PyValueError::new_err("allow_nan works only without a schema"));
         }
 
-        let key_format = key.format.take_if(|_| !is_framed).unwrap_or("binary");
+        let key_format = key.format.take_if(|_| !has_key_schema_format).unwrap_or("binary");
         let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
 
         let schema = |encoding: Encoding<'_, '_>| {
@@ -194,20 +196,23 @@ impl Table {
             }
             Ok(declared.map(Schema::Declared).or(language.map(Schema::OfTopic)).unwrap_or(Schema::None))
         };
+        // `schemas[0]` is for keys, and `schemas[1]` for values.
         let schemas = [schema(key)?, schema(value)?];
 
-        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, waits)?;
+        let read = rows_for_schema(data, &schemas[1], &mut spec, key_format, is_blocking)?;
 
         // Skip the check if the topic's schema is used: it may accept the scan's reported column types but not the
         // widened types.
-        let is_checked = !matches!(schemas[1], Schema::OfTopic(_));
+        let checks_column_types = !matches!(schemas[1], Schema::OfTopic(_));
         let rows = match read {
             Some(rows) => rows,
-            None if is_checked && !waits && data.is_instance(names::scan::Scan.get(py)?)? => {
+            None if checks_column_types && !is_blocking && data.is_instance(names::scan::Scan.get(py)?)? => {
                 Rows::Scan(data.clone().unbind(), spec.clone())
             }
             None => {
-                let read = if is_checked { Read::with_widened_types(data, &spec)? } else { Read::new(data, &spec)? };
+                let read =
+                    if checks_column_types { Read::with_widened_types(data, &spec)? } else { Read::new(data, &spec)? };
+                // Build a plan only to validate the columns, so that mistakes raise before anything is sent.
                 if !matches!(schemas, [Schema::Declared(_) | Schema::OfTopic(_), _] | [_, Schema::Declared(_)]) {
                     ArrowProducePlan::new(&read.batches.schema(), &read.options).map_err(error)?;
                 }
@@ -257,6 +262,7 @@ impl Table {
         })
     }
 
+    /// Resolves and registers the key and value schemas (`schemas[0]` and `schemas[1]`), and then sends all rows.
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
         let Table { inner, topic, rows, mut schemas, existing_records, pace, has_default_key_format } = self;
         let registry =
@@ -267,7 +273,8 @@ impl Table {
             Rows::Scan(scan, spec) => Python::attach(|py| Read::with_widened_types(&scan.into_bound(py), &spec))?,
             Rows::Objects(rows, spec, kind) => {
                 // Ignore other registry errors here. Schema inference reports them after it has checked the rows.
-                let latest = match thread.wait(DeclaredSchema::latest(registry()?, &topic, false, kind))? {
+                let is_key = false;
+                let latest = match thread.wait(DeclaredSchema::latest(registry()?, &topic, is_key, kind))? {
                     Err(error @ Error::Registry(RegistryError::Unreachable(_))) => return Err(error.into()),
                     latest => latest.ok().flatten().filter(DeclaredSchema::is_unambiguous).map(Arc::new),
                 };
@@ -338,7 +345,8 @@ impl Table {
         let oldest = sender.oldest();
         let mut warnings = sender.warnings();
         if let (Schema::OfTopic(_), Some(latest_key_schema)) = (&schemas[0], &declared[0]) {
-            warnings.extend(crate::declared::latest_schema_warning(latest_key_schema, true));
+            let is_key = true;
+            warnings.extend(crate::declared::latest_schema_warning(latest_key_schema, is_key));
         }
         if has_default_key_format {
             warnings.extend(uuid_key_warning(&columns, &options));
@@ -361,7 +369,7 @@ fn rows_for_schema(
     schema: &Schema,
     spec: &mut TableSpec,
     key_format: &str,
-    waits: bool,
+    is_blocking: bool,
 ) -> PyResult<Option<Rows>> {
     let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
     Ok(match schema {
@@ -383,7 +391,8 @@ fn rows_for_schema(
                 && *kind != SchemaType::Json
                 && !matches!(spec.options.value, KeyOrValueColumnMapping::Column(_)) =>
         {
-            let rows = if waits { Some(data.clone()) } else { objects::deep_copy(data, 0) };
+            // An async caller may modify the list before it is sent, so copy it.
+            let rows = if is_blocking { Some(data.clone()) } else { objects::deep_copy(data, 0) };
             rows.map(|rows| Rows::Objects(rows.unbind(), spec.clone(), *kind))
         }
         _ => None,
@@ -411,7 +420,8 @@ fn send_rows(
         }
 
         // Retention may delete the first rows long before the last row is sent.
-        if std::mem::replace(&mut oldest, sender.oldest()) != oldest
+        let has_oldest_changed = std::mem::replace(&mut oldest, sender.oldest()) != oldest;
+        if has_oldest_changed
             && let Some(age) = state.retention.claim(&state.source, topic, oldest)
             && let Some(warning) = thread.wait(Box::pin(state.retention.check(&state.source, topic, age)))?
         {
@@ -514,6 +524,7 @@ impl Thread<'_> {
             Thread::Caller(py, ..) => return Ok(runtime::step_by_step(*py, step)??),
             Thread::Pool(caller) => caller,
         };
+        // On a pool thread, the call is cancelled once its caller is dropped or the runtime has stopped.
         while caller.strong_count() > 0 && runtime::running().is_some() {
             if let Some(done) = step(CANCEL_CHECK_INTERVAL) {
                 return Ok(done?);
@@ -532,19 +543,29 @@ fn encode_object_rows(
     coercion: TypeCoercion,
 ) -> PyResult<Option<Read>> {
     let py = rows.py();
-    let given = &spec.options;
-    let mut other_columns = spec.clone();
-    other_columns.options.value = KeyOrValueColumnMapping::Null;
-    other_columns.options.keeps_timestamp = false;
+    let mapping = &spec.options;
+    let mut other_fields_spec = spec.clone();
+    other_fields_spec.options.value = KeyOrValueColumnMapping::Null;
+    other_fields_spec.options.keeps_timestamp = false;
 
-    let used = Vec::from_iter(other_columns.options.used());
-    let left_out = Vec::from_iter(given.used());
+    let other_field_columns = Vec::from_iter(other_fields_spec.options.used());
+    let dropped_columns = Vec::from_iter(mapping.used());
     let is_declared = coercion == TypeCoercion::Exact;
-    let kept = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
-    let is_alone = matches!(given.value, KeyOrValueColumnMapping::Column(_));
-    let split = names::declared::split
-        .call(py, (rows, &used, (given.value.names(), is_alone), (left_out, &kept), is_declared))?;
-    let Some((values, rest)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
+    let retained_columns = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
+    let is_single_column = matches!(mapping.value, KeyOrValueColumnMapping::Column(_));
+    // Separate each row's value from the cells for the other record fields. The value omits `dropped_columns`, except
+    // those that are also `retained_columns`.
+    let split = names::declared::split.call(
+        py,
+        (
+            rows,
+            &other_field_columns,
+            (mapping.value.names(), is_single_column),
+            (dropped_columns, &retained_columns),
+            is_declared,
+        ),
+    )?;
+    let Some((values, other_cells)) = split.extract::<Option<(Bound<'_, PyList>, Bound<'_, PyAny>)>>()? else {
         return Ok(None);
     };
 
@@ -560,17 +581,20 @@ fn encode_object_rows(
         }
     }
 
-    let is_field = |name: &String| given.keeps_timestamp || given.value.names().contains(name) || kept.contains(name);
-    let encoded = Some((encoded, given.timestamp.as_ref().is_some_and(is_field)));
-    if !used.is_empty() {
-        return Ok(Some(Read { values: encoded, ..Read::new(&rest, &other_columns)? }));
+    let is_in_value = |name: &String| {
+        mapping.keeps_timestamp || mapping.value.names().contains(name) || retained_columns.contains(name)
+    };
+    let encoded = Some((encoded, mapping.timestamp.as_ref().is_some_and(is_in_value)));
+    if !other_field_columns.is_empty() {
+        return Ok(Some(Read { values: encoded, ..Read::new(&other_cells, &other_fields_spec)? }));
     }
 
+    // No other record field uses a column, so a batch without columns carries only the row count.
     let schema = Arc::new(arrow_schema::Schema::empty());
     let batch_options = RecordBatchOptions::new().with_row_count(Some(values.len()));
     let batch = RecordBatch::try_new_with_options(schema.clone(), Vec::new(), &batch_options);
     let batches = Box::new(RecordBatchIterator::new([batch], schema));
-    Ok(Some(Read { batches, options: other_columns.options.clone(), values: encoded }))
+    Ok(Some(Read { batches, options: other_fields_spec.options.clone(), values: encoded }))
 }
 
 /// Return the first row of a table that does not fit a schema, with the reason; `None` if all fit. Nothing is registered.
@@ -590,6 +614,7 @@ pub(crate) fn _first_misfit(
 /// Builds the `SentTable` result. Like `flush`, this also logs failed rows, because the application may ignore the
 /// result.
 fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
+    // This call only warns if the timestamps appear to be in the wrong unit.
     oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
     source::warn(py, &warnings)?;
     if let Some(summary) = summary {

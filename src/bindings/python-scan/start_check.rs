@@ -39,8 +39,8 @@ impl StartCheck<'_> {
             }
         }
         if !deleted.is_empty() {
-            let reached = partitions_within_limit(py, scan)?;
-            deleted.retain(|(log, _)| reached.contains(&log.partition));
+            let reached_partitions = partitions_within_limit(py, scan)?;
+            deleted.retain(|(log, _)| reached_partitions.contains(&log.partition));
         }
 
         if self.is_strict
@@ -51,10 +51,10 @@ impl StartCheck<'_> {
             return Err(self.out_of_range(scan, log, offsets.start, &bound));
         }
         let reader = self.group_id.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
-        let is_pin =
+        let has_fixed_offsets =
             matches!((self.start, self.end), (ScanBound::Offset(_), ScanBound::Offset(_) | ScanBound::Offsets(_)));
         let warnings = deleted.iter().map(|(log, offsets)| {
-            if is_pin {
+            if has_fixed_offsets {
                 pins::deleted(scan.topic(), log)
             } else {
                 format!(

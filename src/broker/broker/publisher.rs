@@ -107,26 +107,29 @@ impl MetadataPublisher {
         self.node.shutdown.clone().spawn(self.run(applied, waiting));
     }
 
+    /// Applies metadata updates in order until shutdown. A sender from `waiting` is signaled once all earlier updates
+    /// have been applied.
     async fn run(
         self,
         mut applied: mpsc::UnboundedReceiver<MetadataUpdate>,
         mut waiting: mpsc::UnboundedReceiver<oneshot::Sender<()>>,
     ) {
-        let mut known = AppliedTopicMetadata::new();
+        let mut applied_topics = AppliedTopicMetadata::new();
         let mut has_reconciled = false;
-        self.publish_all(&mut known).await;
+        self.publish_all(&mut applied_topics).await;
 
         loop {
             tokio::select! {
                 biased;
                 () = self.node.shutdown.begun() => return,
                 update = applied.recv() => match update {
-                    Some(update) => self.publish(update, &mut known).await,
+                    Some(update) => self.publish(update, &mut applied_topics).await,
                     None => return,
                 },
                 // Changes made before this request are in `applied`, which this biased select drains first.
                 waiter = waiting.recv() => match waiter {
                     Some(waiter) => {
+                        // Until the broker has joined, its image may be stale, so this work is postponed until then.
                         if !has_reconciled && self.metadata.has_joined() {
                             self.remove_reassigned_replicas().await;
                             self.open_deferred().await;
@@ -166,9 +169,10 @@ impl MetadataPublisher {
         self.publish_partitions(partitions).await;
     }
 
-    async fn publish(&self, update: MetadataUpdate, known: &mut AppliedTopicMetadata) {
+    /// Applies one metadata update to this broker's replicas, coordinators and configs.
+    async fn publish(&self, update: MetadataUpdate, applied_topics: &mut AppliedTopicMetadata) {
         let (offset, delta) = match update {
-            MetadataUpdate::Snapshot => return self.publish_all(known).await,
+            MetadataUpdate::Snapshot => return self.publish_all(applied_topics).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
                 (offset, MetadataDelta::from_records(&records))
@@ -179,11 +183,12 @@ impl MetadataPublisher {
             self.note_full_disks();
         }
 
+        // A partition that is being opened may have read the metadata before this update, and must not miss it.
         self.partitions.until_opened().await;
         if !delta.removed_topics.is_empty() {
-            self.topics_removed(delta.removed_topics, known).await;
+            self.topics_removed(delta.removed_topics, applied_topics).await;
         }
-        self.metadata.read(|image| delta.topics.iter().for_each(|id| record_topic(image, *id, known)));
+        self.metadata.read(|image| delta.topics.iter().for_each(|id| record_topic(image, *id, applied_topics)));
 
         if !delta.configs.is_empty() && !delta.partitions.is_empty() {
             self.configure_mirror_topics().await;
@@ -211,26 +216,31 @@ impl MetadataPublisher {
     }
 
     /// Applies the entire image, at startup and after a snapshot has replaced the image.
-    async fn publish_all(&self, known: &mut AppliedTopicMetadata) {
+    async fn publish_all(&self, applied_topics: &mut AppliedTopicMetadata) {
         let image_offset = self.metadata.controller.last_applied();
         self.note_full_disks();
+        // A partition that is being opened may have read an older image, and must not miss this one.
         self.partitions.until_opened().await;
-
         let open_topic_ids: Vec<Uuid> =
             self.partitions.replicas.all_open().iter().map(|partition| partition.topic_id()).collect();
         let (removed_ids, partitions) = self.metadata.read(|image| {
-            let removed_ids =
-                known.keys().chain(&open_topic_ids).filter(|id| image.topic_by_id(**id).is_none()).copied().collect();
-            image.topics().for_each(|topic| record_topic(image, topic.id, known));
+            let removed_ids = applied_topics
+                .keys()
+                .chain(&open_topic_ids)
+                .filter(|id| image.topic_by_id(**id).is_none())
+                .copied()
+                .collect();
+            image.topics().for_each(|topic| record_topic(image, topic.id, applied_topics));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
             let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
             (removed_ids, all.collect())
         });
 
-        self.topics_removed(removed_ids, known).await;
+        self.topics_removed(removed_ids, applied_topics).await;
         self.configure_mirror_topics().await;
         self.publish_partitions(partitions).await;
 
+        // An empty name stands for the cluster-wide broker configs. This also reconfigures every open partition.
         self.configs_changed(ResourceType::Broker, "").await;
         self.coordinators.features_changed();
         self.telemetry.subscriptions_changed();
@@ -240,13 +250,14 @@ impl MetadataPublisher {
     /// Applies the configs of topics that have stopped mirroring. This must happen before a replica becomes the leader.
     /// Otherwise, a mirror could append beyond the end offset that a failover read from the previous leader.
     async fn configure_mirror_topics(&self) {
-        let has_left = |image: &MetadataImage, name: &str| {
+        let has_stopped_mirroring = |image: &MetadataImage, name: &str| {
             let state = image.topic_config(name, topic::MIRROR_STATE.name());
             state.is_some_and(|state| state != strandline_config::mirror::MIRRORING)
         };
 
         let mut open = self.partitions.replicas.all_open();
-        self.metadata.read(|image| open.retain(|partition| has_left(image, &partition.id().topic)));
+        self.metadata.read(|image| open.retain(|partition| has_stopped_mirroring(image, &partition.id().topic)));
+        // Only partitions that are still configured as mirrors need the update.
         open.retain(|partition| partition.mirror_refusal().is_some());
 
         let topics: BTreeSet<&str> = open.iter().map(|partition| partition.id().topic.as_str()).collect();
@@ -258,7 +269,7 @@ impl MetadataPublisher {
     /// Applies the image's state of these partitions to the replicas.
     async fn publish_partitions(&self, partitions: BTreeSet<(Uuid, i32)>) {
         let has_joined = self.metadata.has_joined();
-        let mut coordinated: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+        let mut coordinator_partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         let mut needs_heartbeat = false;
 
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
@@ -269,7 +280,7 @@ impl MetadataPublisher {
                     continue;
                 };
                 if let Some(internal) = InternalTopic::find_by_name(&topic.name) {
-                    coordinated.entry(internal.name).or_default().push(index);
+                    coordinator_partitions.entry(internal.name).or_default().push(index);
                 }
 
                 let replicas = &self.partitions.replicas;
@@ -279,13 +290,13 @@ impl MetadataPublisher {
                     let is_follower = partition.leader >= 0 && partition.leader != self.node.id;
                     // The controller needs the log end offset for an election.
                     needs_heartbeat |= partition.needs_recovery();
-                    let is_candidate = partition.needs_recovery() && replicas.has(&id());
+                    let is_election_candidate = partition.needs_recovery() && replicas.has(&id());
 
                     let is_open = replicas.get(&topic.name, index).is_some();
                     if partition.leader == self.node.id && !is_open {
                         replicas.record_election(id(), partition.leader_epoch);
                     }
-                    is_follower || is_candidate || is_open
+                    is_follower || is_election_candidate || is_open
                 } else {
                     // The replica was reassigned, but may still be on this disk.
                     has_joined && replicas.has(&id())
@@ -306,7 +317,7 @@ impl MetadataPublisher {
             self.lifecycle.trigger_heartbeat();
         }
 
-        for (topic, indexes) in coordinated {
+        for (topic, indexes) in coordinator_partitions {
             self.coordinators.leaders_changed(topic, &indexes);
         }
     }
@@ -332,7 +343,8 @@ impl MetadataPublisher {
         }
     }
 
-    /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only once.
+    /// Removes the committed offsets, partitions and files of deleted topics. Each checkpoint file is rewritten only
+    /// once.
     async fn remove_topics(&self, topics: AppliedTopicMetadata) {
         let names: Vec<&str> = topics.values().map(|(name, _)| name.as_str()).collect();
         self.coordinators.topics_deleted(&names);

@@ -140,16 +140,18 @@ impl Broker {
         Box::pin(async move {
             let config = StartupConfig::validate(&options).map_err(BrokerStartError::Unsupported)?;
             let Some(url) = bucket::url(&options.properties) else {
-                return Broker::open_in(options, config, None).await;
+                return Broker::open_claimed(options, config, None).await;
             };
 
             let (cancel, _cancel_on_drop) = Shutdown::scoped();
             let claim_options = options.clone();
+            // The data directory is in an object store, so claim it first. Dropping this future cancels the claim.
             let bucket = blocking(move || takeover::claim(&url, &claim_options, cancel)).await?;
 
             let options = BrokerOptions { file_system: bucket.clone(), sync_metadata: true, ..options };
-            let broker = Broker::open_in(options, config, Some(bucket.clone())).await.map_err(|error| {
+            let broker = Broker::open_claimed(options, config, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
+                // If the store has failed too, its error is reported instead.
                 bucket.failure().map_or(error, BrokerStartError::Bucket)
             })?;
 
@@ -160,7 +162,7 @@ impl Broker {
     }
 
     /// The rest of [`Broker::open`], once any data directory in an object store has been claimed.
-    fn open_in(
+    fn open_claimed(
         options: BrokerOptions,
         config: StartupConfig,
         bucket: Option<Arc<ObjectStoreFs>>,
@@ -317,8 +319,8 @@ impl Broker {
         })
     }
 
-    /// Commits Iceberg tables and uploads closed segments ahead of a shutdown, because a short-lived cluster may never reach
-    /// their intervals. Only the first call has an effect.
+    /// Commits Iceberg tables and uploads closed segments ahead of a shutdown, because a short-lived cluster may never
+    /// reach their intervals. Only the first call has an effect.
     pub fn drain(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             if !self.metadata.has_joined() || self.is_drained.swap(true, Ordering::Relaxed) {
@@ -330,6 +332,7 @@ impl Broker {
             let segments = OptionFuture::from(segments.map(|segments| segments.drain(&self.partitions)));
 
             let draining = async {
+                // The second result is `Some` if tiered storage is enabled.
                 if let (_, Some(())) = futures_util::future::join(tables, segments).await {
                     // The first retention check runs before the broker knows which segments are uploaded.
                     let replicas = self.partitions.replicas.clone();
@@ -344,12 +347,15 @@ impl Broker {
                 () = draining => {}
                 () = self.node.socket_clock.sleep(DRAIN_TIMEOUT) => tracing::warn!(
                     node = self.node.id,
-                    "Iceberg commits or segment uploads did not finish within {DRAIN_TIMEOUT:?}: they resume after a restart"
+                    "Iceberg commits or segment uploads did not finish within {DRAIN_TIMEOUT:?}: they resume \
+                     after a restart"
                 ),
             }
         })
     }
 
+    /// Stops the tasks, and closes the metadata log, the partition logs and the object store. With `hand_over`, a
+    /// controlled shutdown first moves this broker's leaderships.
     fn close(&self, hand_over: bool) -> BoxFuture<'_, Result<(), BrokerStartError>> {
         Box::pin(async move {
             // Only the last broker drains. Otherwise, the next leaders write the pending output.
@@ -406,7 +412,9 @@ impl Broker {
                     tracing::error!(node, "shutdown timed out: giving up waiting for {what}");
                     return Err(BrokerStartError::StopTimedOut(what));
                 }
-                () = clock.sleep(SLOW_SHUTDOWN_LOG_INTERVAL) => tracing::warn!(node, "shutdown is slow: still waiting for {what}"),
+                () = clock.sleep(SLOW_SHUTDOWN_LOG_INTERVAL) => {
+                    tracing::warn!(node, "shutdown is slow: still waiting for {what}")
+                }
             }
         }
     }
@@ -563,14 +571,16 @@ async fn open_replicas(
     let opening = blocking(move || {
         disk_space.measure();
         let mut replicas = ReplicaManager::with_metrics(dir, clock, socket_clock, metrics)?;
+        // With other nodes, a log with a lost tail can be refetched, and the first metadata images may be outdated.
         if !is_single_node {
             replicas.find_short_logs();
+            // Until the image is current, a directory is opened in the background only if its topic ID matches.
             replicas.begin_deferring();
         }
         Ok(replicas)
     });
     let replicas = Arc::new(opening.await?);
-    replicas.follow_rounds();
+    replicas.register_upload_hook();
 
     let metadata = metadata.clone();
     replicas.set_clock_check(move || {

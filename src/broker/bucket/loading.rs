@@ -20,7 +20,7 @@ const CONCURRENT_CHUNKS: usize = 32;
 
 impl ObjectStoreFsState {
     /// Runs `work` on a copy of the file `name` that starts at or before position `from`.
-    pub(crate) fn with_copy<T>(
+    pub(crate) fn with_local_copy<T>(
         self: &Arc<Self>,
         inode: &CachedInode,
         name: &str,
@@ -28,6 +28,7 @@ impl ObjectStoreFsState {
         work: impl FnOnce(&mut DiskCacheFile) -> io::Result<T>,
     ) -> io::Result<T> {
         let mut slot = inode.local_copy.lock();
+        // The first use of an uploaded file suggests that the files after it will be read too.
         if !inode.was_used.swap(true, Relaxed) && inode.stored_len.load(Relaxed) > 0 {
             self.read_ahead(name);
         }
@@ -48,7 +49,7 @@ impl ObjectStoreFsState {
     ) -> io::Result<&'a mut DiskCacheFile> {
         if let Some(Err(error)) = slot.as_mut().map(DiskCacheFile::file) {
             // Some systems remove old files from the temporary directory.
-            if error.kind() != io::ErrorKind::NotFound || !inode.is_stored() {
+            if error.kind() != io::ErrorKind::NotFound || !inode.is_fully_uploaded() {
                 return Err(error);
             }
             *slot = None;
@@ -139,6 +140,7 @@ impl ObjectStoreFsState {
     ) -> io::Result<()> {
         let cause = match protocol::read_chunk(&self.request_client, chunk, name).await {
             Ok(bytes) => return in_place(|| file.write_at(position, &mut [IoSlice::new(&bytes)])),
+            // A missing or invalid chunk counts as damage only if the latest manifest still refers to it.
             Err(damage @ BucketErrorKind::Damaged(_)) => match self.is_live(chunk).await {
                 Ok(true) => damage,
                 Ok(false) => BucketErrorKind::Superseded(name.to_owned()),
@@ -155,12 +157,13 @@ impl ObjectStoreFsState {
             return Ok(self.manifest.lock().chunks().contains(&chunk.name));
         }
         let mut live = self.live_chunks.lock().await;
+        // A deleted chunk is never referenced again, so only a negative result can be served from the cache.
         if live.as_ref().is_some_and(|live| !live.contains(&chunk.name)) {
             return Ok(false);
         }
         match self.clone().read_state(READER_TIMEOUT).await? {
-            JournalReadOutcome::Certain(table) | JournalReadOutcome::Uncertain(table, _) => {
-                Ok(live.insert(table.chunks()).contains(&chunk.name))
+            JournalReadOutcome::Certain(latest) | JournalReadOutcome::Uncertain(latest, _) => {
+                Ok(live.insert(latest.chunks()).contains(&chunk.name))
             }
             JournalReadOutcome::Absent => Err(BucketErrorKind::Failed("it was deleted during the read".to_owned())),
         }

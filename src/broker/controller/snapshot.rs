@@ -57,7 +57,7 @@ impl SnapshotId {
 }
 
 /// The ID of the bootstrap snapshot that formatting writes for an empty log.
-pub(super) const FOUNDING: SnapshotId = SnapshotId { offset: 0, epoch: 0 };
+pub(super) const BOOTSTRAP_SNAPSHOT: SnapshotId = SnapshotId { offset: 0, epoch: 0 };
 
 /// The content of a snapshot.
 #[derive(Debug)]
@@ -97,6 +97,7 @@ pub(super) fn encode(
     }
 
     let mut footer = writer.new_control_batch();
+    // The footer's value is an i16 version of 0 and an empty list of tagged fields.
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)
@@ -108,9 +109,9 @@ pub(super) fn encode_bootstrap(
     records: &[MetadataRecord],
     now: Timestamp,
 ) -> Result<Vec<u8>, ControllerError> {
-    let mut writer = SnapshotBatchWriter { id: FOUNDING, next_offset: 0, bytes: Vec::new() };
+    let mut writer = SnapshotBatchWriter { id: BOOTSTRAP_SNAPSHOT, next_offset: 0, bytes: Vec::new() };
     let mut batch = writer.new_control_batch();
-    control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::founding_header(now)?, now);
+    control::put(&mut batch, ControlRecordType::SnapshotHeader, &control::bootstrap_header(now)?, now);
     control::put_initial_voters(&mut batch, voters, now)?;
     writer.put(batch)?;
 
@@ -124,6 +125,7 @@ pub(super) fn encode_bootstrap(
     }
 
     let mut footer = writer.new_control_batch();
+    // The footer's value is an i16 version of 0 and an empty list of tagged fields.
     control::put(&mut footer, ControlRecordType::SnapshotFooter, &[0, 0, 0], now);
     writer.put(footer)?;
     Ok(writer.bytes)

@@ -81,6 +81,7 @@ impl QuorumConnections {
         }
     }
 
+    /// Returns a responsive connection to `to`, dialing a new one if necessary.
     async fn connection(&self, to: &QuorumNode) -> Result<Arc<Connection>, String> {
         let slot = self.slot(to);
         let mut slot = slot.lock().await;
@@ -98,6 +99,7 @@ impl QuorumConnections {
 
         slot.connection = None;
         slot.dialed_at = self.dialer.connector().clock.monotonic();
+        // Store the attempt in the slot, so that the next request can resume it if this one is cancelled.
         let result = slot.pending_dial.insert(self.dial(to.clone())).await;
         slot.pending_dial = None;
         slot.connection = result.clone().ok();

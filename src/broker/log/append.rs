@@ -134,6 +134,7 @@ impl Log {
         let size = batches.iter().map(Bytes::len).sum();
         let max_timestamp =
             batches.iter().filter_map(|frame| parse(frame).ok()).map(|batch| batch.max_timestamp()).max();
+        // A single write cannot span segments, so leave batches that might roll the log to be appended individually.
         let segment = self.active_segment().clone();
         if segment.size() == 0
             || self.should_roll(&segment, size as u64, batches.len(), max_timestamp.unwrap_or(-1), now)?
@@ -144,6 +145,8 @@ impl Log {
         self.append_frames(&mut batches.iter().cloned().map(Ok), leader_epoch, append_options, now)
     }
 
+    /// Validates encoded batches (`frames`), assigns their offsets, and writes them together. If any batch is a
+    /// duplicate, writes nothing and returns the original's offsets.
     fn append_frames(
         &mut self,
         frames: &mut dyn Iterator<Item = Result<Bytes, AppendError>>,
@@ -245,7 +248,7 @@ impl Log {
 
         let first_offset = planned.first().map_or(self.log_end, |batch| batch.base_offset);
         let size = self.write(planned, now)?;
-        self.keep_to_follower_window(size);
+        self.trim_follower_page_cache(size);
 
         let log_start_offset = self.log_start;
         let last_offset = self.log_end - 1;
@@ -355,6 +358,8 @@ impl Log {
                     return Ok(result?);
                 }
 
+                // While the retry window is open, a batch that skips sequence numbers may get a retriable error, which
+                // gives the producer time to resend the missing batches.
                 let producer_id = batch.producer_id;
                 let is_known = self.producers.get(producer_id).is_some()
                     || earlier.iter().any(|other| other.producer_id == producer_id);
@@ -368,7 +373,7 @@ impl Log {
                 }
                 return Ok(result?);
             }
-            (None, AppendOrigin::Coordinator) => self.producers.check_unnumbered(batch, verified())?,
+            (None, AppendOrigin::Coordinator) => self.producers.check_unsequenced(batch, verified())?,
         }
         Ok(SequenceCheckResult::Append)
     }
@@ -415,6 +420,7 @@ impl Log {
         }
 
         let converted = with_compatible_lz4(converted)?;
+        // Re-encoding an LZ4 frame may enlarge a batch that was within the limit, so allow some growth.
         if converted.len() > limit.saturating_mul(MAX_LZ4_GROWTH) {
             return Err(too_large(converted.len()));
         }
@@ -424,7 +430,8 @@ impl Log {
             TimestampType::LogAppendTime => Ok(batch.with_timestamps(TimestampType::LogAppendTime, now)),
             TimestampType::CreateTime => {
                 self.check_timestamps(&batch, summary.min_timestamp, summary.max_timestamp, now)?;
-                // The time index and retention rely on the header's maximum, so correct it if the producer got it wrong.
+                // The time index and retention rely on the header's maximum, so correct it if the producer got it
+                // wrong.
                 if batch.max_timestamp() != summary.max_timestamp {
                     return Ok(batch.with_timestamps(TimestampType::CreateTime, summary.max_timestamp));
                 }
@@ -443,6 +450,7 @@ impl Log {
         let earliest = now.saturating_sub(self.config.timestamp_before_max_ms);
         let latest = now.saturating_add(self.config.timestamp_after_max_ms);
 
+        // A timestamp of -1 means that the record has none, so it is exempt.
         let message = if batch.timestamp_type() == TimestampType::LogAppendTime {
             "a producer must not set the timestamp type LogAppendTime".to_owned()
         } else if min < earliest && min != -1 {
@@ -487,6 +495,7 @@ impl Log {
         self.roll_if_due(size as u64, max_timestamp, last.last_offset, now)?;
 
         let segment = self.active_segment().clone();
+        // Write each batch as its updated header prefix plus the rest of the original frame, which avoids a copy.
         let mut parts = Vec::with_capacity(planned.len() * 2);
         for batch in &planned {
             parts.push(IoSlice::new(&batch.prefix));

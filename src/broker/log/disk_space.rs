@@ -160,6 +160,7 @@ impl DiskSpace {
             space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
 
         let was_full = self.was_full();
+        // A full disk needs 25% more than the reserve to recover, so that its state does not flap.
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
         let target_len = if self.has_reserve_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
@@ -169,6 +170,7 @@ impl DiskSpace {
         self.is_full.store(is_full, Ordering::Relaxed);
         *self.last_measurement.lock() = space;
 
+        // Measure more often as the free space approaches the next threshold.
         let until_next_limit = free.saturating_sub(if is_full { reserve / 2 } else { reserve });
         self.bytes_until_measurement.store((until_next_limit / 4).min(MAX_UNMEASURED).cast_signed(), Ordering::Relaxed);
         space
@@ -236,9 +238,9 @@ impl DiskSpace {
         let grown = self.fs.open(&self.root.join(RESERVE_FILE), OpenMode::Create).and_then(|file| {
             // Write incompressible data, because zeros would take no space on a compressed volume.
             let block: Vec<u8> = (0..1u32 << 14).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
-            let written = (held..end).step_by(block.len()).try_for_each(|at| {
-                let count = usize::try_from(end - at).map_or(block.len(), |left| left.min(block.len()));
-                file.write_at(at, &mut [IoSlice::new(&block[..count])])
+            let written = (held..end).step_by(block.len()).try_for_each(|position| {
+                let count = usize::try_from(end - position).map_or(block.len(), |left| left.min(block.len()));
+                file.write_at(position, &mut [IoSlice::new(&block[..count])])
             });
             file.set_len(if written.is_ok() { len } else { held }).and(written)
         });

@@ -117,6 +117,7 @@ impl PageCacheBudget {
         self.cached_bytes += size;
         self.cached_ranges.push_back(part);
 
+        // Recheck a few of the ranges whose eviction was postponed.
         let mut due: Vec<PageCacheSegmentRange> =
             self.unread_ranges.drain(..self.unread_ranges.len().min(RECHECK_COUNT)).collect();
         while self.cached_bytes > limit
@@ -126,6 +127,7 @@ impl PageCacheBudget {
             due.push(oldest);
         }
 
+        // Postpone evicting the ranges that an active reader has not finished yet.
         let period = self.period(limit);
         self.unread_ranges.extend(due.extract_if(.., |part| part.readers.slowest_offset(period) < part.end_offset));
         due
@@ -172,7 +174,7 @@ impl Log {
     }
 
     /// Evicts a follower's pages beyond [`FOLLOWER_WINDOW`], if the last append, of `size` bytes, completed a chunk.
-    pub(super) fn keep_to_follower_window(&self, size: usize) {
+    pub(super) fn trim_follower_page_cache(&self, size: usize) {
         if self.active_segment().size() % CHUNK_BYTES < size as u64 {
             let due = self.file_cache.budget().lock().trim_follower(&self.shared.readers);
             self.drop_pages(due);

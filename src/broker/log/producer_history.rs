@@ -64,6 +64,8 @@ pub(super) fn encode(states: &ProducerStates) -> Option<Vec<u8>> {
 /// Fails if the file is inconsistent in any way.
 pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
     let mut states = ProducerStates::new();
+    // Fields by byte position: producer ID (0), epoch (8), last sequence (10), last offset (14), offset delta (22),
+    // timestamp (26), and append time (34).
     for entry in producer_snapshot::entries::<ENTRY_LEN>(bytes)? {
         let last_sequence = u32_at(entry, 10) as i32;
         let last_offset = i64_at(entry, 14);
@@ -77,6 +79,7 @@ pub fn decode(bytes: &[u8]) -> Result<ProducerStates, FileCorruption> {
         let batch = ProducerBatch {
             producer_id: i64_at(entry, 0),
             epoch: i16::from_be_bytes([entry[8], entry[9]]),
+            // Sequence numbers wrap from `i32::MAX` to 0.
             first_sequence: last_sequence.wrapping_sub(delta) & i32::MAX,
             last_sequence,
             first_offset: last_offset - i64::from(delta),

@@ -79,26 +79,30 @@ pub(super) fn repair_aborted(
     manifest: &LogManifest,
     aborted: &mut Vec<AbortedTxn>,
 ) -> Result<bool, StorageError> {
-    let mut first = 0;
+    let mut first_replayed = 0;
+    // If the manifest's checksum confirms the entries that it covers, only the later segments need a replay.
     if manifest.matches_aborted(aborted) {
-        first = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
+        first_replayed = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
         // Restoring the producers has already replayed the unsynced part of the active segment.
-        if manifest.is_empty() || first + 1 >= segments.len() {
+        if manifest.is_empty() || first_replayed + 1 >= segments.len() {
             return Ok(false);
         }
     }
 
-    let Some(from) = segments.get(first).map(|segment| segment.base_offset()) else { return Ok(false) };
+    let Some(from) = segments.get(first_replayed).map(|segment| segment.base_offset()) else { return Ok(false) };
 
+    let earlier_segments = &segments[..=first_replayed];
     let mut states =
-        find_producers(file_cache, dir, &segments[..=first], from, MissingSnapshot::ReplayLog, &mut Vec::new())?.states;
-    let mut rebuilt: Vec<_> = aborted.iter().filter(|txn| first > 0 && txn.last_offset < from).copied().collect();
-    for segment in &segments[first..] {
+        find_producers(file_cache, dir, earlier_segments, from, MissingSnapshot::ReplayLog, &mut Vec::new())?.states;
+    let mut rebuilt: Vec<_> =
+        aborted.iter().filter(|txn| first_replayed > 0 && txn.last_offset < from).copied().collect();
+    for segment in &segments[first_replayed..] {
         replay(segment, from, Offset::MAX, &mut states, &mut rebuilt)
             .map_err(StorageError::io("reading", &segment.path()))?;
     }
     keep_indexed_if_damaged(segments, aborted, &mut rebuilt);
 
+    // If the entries still do not match, an abort marker may have been lost in a damaged range.
     if !manifest.matches_aborted(&rebuilt) && segments.iter().any(|segment| segment.is_damaged()) {
         in_doubt::mark_transactions(segments).map_err(StorageError::io("reading", dir))?;
     }
@@ -152,6 +156,7 @@ fn find_producers_from(
         entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
     snapshots.sort_unstable();
 
+    // Use the newest valid snapshot, and collect the files of any newer ones for removal.
     let mut unusable_files = Vec::new();
     let mut snapshot = None;
     while snapshot.is_none()
@@ -180,6 +185,7 @@ fn find_producers_from(
     let indexed_aborted_txns =
         if has_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
 
+    // Trust the transaction indexes before `replay_from`. The replay rebuilds the later entries from their markers.
     let mut aborted_txns: Vec<AbortedTxn> =
         indexed_aborted_txns.iter().filter(|txn| txn.last_offset < replay_from).copied().collect();
     let first = segments.partition_point(|segment| segment.base_offset() <= replay_from).saturating_sub(1);
@@ -305,6 +311,7 @@ fn replay(
         return Ok(());
     }
 
+    // Append times are not stored in the log, so the file's modification time serves as an upper bound.
     let modified = segment.modified()?.unwrap_or(-1);
     segment.visit_intact(from, |batch| {
         // Segments before the recovery point have not been validated, so ignore batches outside the expected offset

@@ -233,11 +233,13 @@ struct ReadOnlyLogLoader<'a> {
 }
 
 impl ReadOnlyLogLoader<'_> {
+    /// Recovers the log in memory, without modifying any file. `unserved_from` is set to the first offset whose records
+    /// a broker's recovery would set aside instead of serving.
     fn load(mut self) -> Result<ReadOnlyLog, StorageError> {
         let clean_end = self.was_clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
         let mut segments = self.segments(clean_end)?;
-        segments.iter().for_each(|segment| segment.disown());
+        segments.iter().for_each(|segment| segment.mark_unowned());
 
         let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
         if let Some(first) = segments.get(missing).filter(|first| missing > 0 && first.size() > 0 && !self.is_strict) {
@@ -297,7 +299,7 @@ impl ReadOnlyLogLoader<'_> {
     fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
         let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let DirectoryListing { kept_files, swap_files, .. } = classify_files(entries);
-        let replaced = swapped_range(self.file_cache, &self.dir, &swap_files)?;
+        let swapped_offsets = swapped_range(self.file_cache, &self.dir, &swap_files)?;
         let named = |name: &String, suffix: &str| {
             if !name.ends_with(suffix) {
                 return None;
@@ -306,10 +308,12 @@ impl ReadOnlyLogLoader<'_> {
             Some((base, (self.dir.join(name), suffix != LOG)))
         };
         let kept_files =
-            kept_files.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !replaced.contains(base));
+            kept_files.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !swapped_offsets.contains(base));
         Ok(kept_files.chain(swap_files.iter().filter_map(|name| named(name, ".log.swap"))).collect())
     }
 
+    /// Opens the segments in offset order, up to the first corrupt batch. Segments that may not have been synced are
+    /// scanned. `clean_end` is the log end offset after a clean shutdown.
     fn segments(&mut self, clean_end: Option<Offset>) -> Result<Vec<Arc<Segment>>, StorageError> {
         let mut files = self.files()?;
         let mut sizes = BTreeMap::new();
@@ -354,6 +358,7 @@ impl ReadOnlyLogLoader<'_> {
             let (segment, checked) = self.open_checked(*base, path, size)?;
             segments.push(Arc::new(segment));
             let has_gap = next.is_some_and(|next| next > checked.next_offset.max(self.cleaned_to)) && !is_swapped;
+            // Later segments contain records, so this is more than a torn write at the end of the log.
             if (has_gap || checked.corruption.is_some()) && sizes.range(base + 1..).any(|(_, size)| *size > 0) {
                 self.unserved_from.get_or_insert(checked.next_offset);
             }
@@ -400,6 +405,7 @@ impl ReadOnlyLogLoader<'_> {
         let reading = || StorageError::io("reading", path);
         let segment = Segment::open_at(self.file_cache, path.to_owned(), base, size, segment_config(size));
 
+        // Only unsynced bytes can be torn, so skip the prefix that the manifest lists as synced.
         let synced =
             self.manifest.entry(base).map_or(ExpectedSegmentContents::empty(base), |entry| entry.summary.clone());
         let bytes = segment.slice(synced.size, size).map_err(reading())?;

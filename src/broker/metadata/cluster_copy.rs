@@ -40,7 +40,7 @@ impl MetadataImage {
                     continue;
                 }
                 MetadataRecord::Config(config)
-                    if config.resource_type == 2
+                    if config.resource_type == ResourceType::Topic as i8
                         && self.topic(&config.resource_name).is_some_and(|topic| excluded.contains(&topic.id)) =>
                 {
                     continue;

@@ -93,7 +93,13 @@ impl ReplicaManager {
                         counters.cleaner_read.add(bytes_before);
                         counters.cleaner_written.add(bytes_after);
                     }
-                    tracing::info!(partition = %partition.id(), bytes_before, bytes_after, cleaned_to, "compacted a log");
+                    tracing::info!(
+                        partition = %partition.id(),
+                        bytes_before,
+                        bytes_after,
+                        cleaned_to,
+                        "compacted a log"
+                    );
                 }
                 Err(_) if stop() || partition.is_closed() => {}
                 Err(error) if is_damage(&error) => {
@@ -112,8 +118,8 @@ impl ReplicaManager {
         self.cleaner.removal_limit.get_or_init(|| CompactionOffsetLimit(limit));
     }
 
-    /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the first
-    /// call counts.
+    /// Suspends time-based retention, compaction and producer expiry whenever `is_trusted` returns `false`. Only the
+    /// first call counts.
     pub fn set_clock_check(&self, is_trusted: impl Fn() -> bool + Send + Sync + 'static) {
         self.shared_state.clock_check.get_or_init(|| Box::new(is_trusted));
     }
@@ -163,14 +169,18 @@ impl ReplicaManager {
 
             let high_watermark = partition.high_watermark().min(self.removable_end(&partition));
             match partition.with_log(|log| log.compaction(now, high_watermark)) {
-                Ok(Some(due))
-                    if dirtiest.as_ref().is_none_or(|(_, current)| current.dirty_ratio() < due.dirty_ratio()) =>
+                Ok(Some(job))
+                    if dirtiest.as_ref().is_none_or(|(_, current)| current.dirty_ratio() < job.dirty_ratio()) =>
                 {
-                    dirtiest = Some((partition, due));
+                    dirtiest = Some((partition, job));
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::error!(partition = %partition.id(), %error, "cannot compact a log: skipping it until the next start");
+                    tracing::error!(
+                        partition = %partition.id(),
+                        %error,
+                        "cannot compact a log: skipping it until the next start"
+                    );
                     self.cleaner.uncleanable.lock().insert(key);
                 }
             }
@@ -178,6 +188,7 @@ impl ReplicaManager {
         dirtiest
     }
 
+    /// Compacts one log and checkpoints its progress. The log is not locked while its segments are rewritten.
     fn compact(
         &self,
         partition: &Partition,
@@ -187,6 +198,8 @@ impl ReplicaManager {
     ) -> Result<CompactionReport, StorageError> {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let stop = &|| stop() || partition.is_closed();
+        // Keep expired tombstones and markers: a replica outside the ISR may still have the records that they delete or
+        // abort, and would otherwise keep those records forever.
         if !partition.is_fully_replicated() {
             compaction.keep_expired();
         }
@@ -220,7 +233,7 @@ impl ReplicaManager {
 
     /// Opens the compacted logs that are not open and may have something to compact.
     fn open_compacted(&self, spec: impl Fn(&TopicPartition) -> Option<PartitionSpec>) {
-        let closed: Vec<TopicPartition> = {
+        let candidates: Vec<TopicPartition> = {
             let unopened = self.cleaner.unopened.lock();
             self.unopened_partitions
                 .lock()
@@ -231,7 +244,7 @@ impl ReplicaManager {
         };
 
         // The list is sorted, so the partitions of a topic are adjacent.
-        for topic in closed.chunk_by(|a, b| a.topic == b.topic) {
+        for topic in candidates.chunk_by(|a, b| a.topic == b.topic) {
             let Some(topic_spec) = spec(&topic[0]).filter(|spec| spec.config.compact) else { continue };
             for id in topic {
                 if let Some(state) = self.reason_to_stay_unopened(id, &topic_spec.config) {
@@ -254,6 +267,7 @@ impl ReplicaManager {
             return None;
         }
 
+        // A log with only an active segment needs compaction only once `max.compaction.lag.ms` has passed.
         let mut state = known.unwrap_or(UnopenedLog::ActiveOnly);
         if state == UnopenedLog::ActiveOnly && config.has_compaction_deadline() {
             state = self.dir.first_timestamp(id).ok()?.map_or(UnopenedLog::Skipped, UnopenedLog::ActiveSince);

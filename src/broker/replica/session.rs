@@ -211,7 +211,7 @@ impl FollowerFetchPlan {
     }
 
     /// Returns whether any lagging partition is in the session, and thus in the last request.
-    pub(super) fn catches_up(&self) -> bool {
+    pub(super) fn has_lagging_partitions(&self) -> bool {
         let is_in_session = |key| self.followed.get(key).is_some_and(|followed| followed.in_session);
         self.lagging.iter().any(is_in_session)
     }
@@ -247,6 +247,7 @@ impl FollowerFetchPlan {
         }
 
         for key in self.throttled.iter().copied().collect::<Vec<_>>() {
+            // A partition whose lag is not known yet counts as lagging.
             let lags = self.followed.get(&key).is_some_and(|followed| followed.lag.is_none_or(|lag| lag > 0));
             self.set_held(key, is_exceeded && lags);
         }
@@ -375,6 +376,7 @@ impl FollowerFetchPlan {
         self.request_sequence += 1;
         let request = FetchRequest {
             replica_state: ReplicaState { replica_id: local, replica_epoch: broker_epoch },
+            // A request that opens a session does not long-poll, because nothing can be pipelined behind it.
             max_wait_ms: if self.is_session_negotiated { self.limits.max_wait_ms } else { 0 },
             min_bytes: self.limits.min_bytes,
             max_bytes: self.limits.max_bytes,
@@ -388,14 +390,14 @@ impl FollowerFetchPlan {
     }
 
     fn take_forgotten_topics(&mut self, session_id: i32) -> Vec<ForgottenTopic> {
-        let left = std::mem::take(&mut self.removed);
-        if session_id == 0 || left.is_empty() {
+        let forgotten = std::mem::take(&mut self.removed);
+        if session_id == 0 || forgotten.is_empty() {
             return Vec::new();
         }
 
-        let mut left: Vec<PartitionKey> = left.into_iter().collect();
-        left.sort_unstable();
-        let topics = left.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {
+        let mut forgotten: Vec<PartitionKey> = forgotten.into_iter().collect();
+        forgotten.sort_unstable();
+        let topics = forgotten.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {
             topic_id: topic[0].0,
             partitions: topic.iter().map(|key| key.1).collect(),
             ..Default::default()
@@ -427,6 +429,7 @@ impl FollowerFetchPlan {
             ErrorCode::NONE => {
                 match session_id {
                     id if id == self.session_id => {}
+                    // The leader has closed the session.
                     0 => self.restart(),
                     id => {
                         self.session_id = id;

@@ -60,14 +60,15 @@ impl ReplicaManager {
                 open.values().flat_map(|partitions| partitions.values()).partition(|partition| partition.is_leader());
 
             let busy = match lock_all(&led, attempts >= MAX_ATTEMPTS) {
-                Ok(inners) => {
-                    let snapshot = ReplicaManagerSnapshot::capture(&led, &inners, &others);
+                Ok(guards) => {
+                    let snapshot = ReplicaManagerSnapshot::capture(&led, &guards, &others);
                     return (snapshot, locked());
                 }
                 Err(busy) => busy.clone(),
             };
 
             drop(open);
+            // Wait for the busy log without holding any other lock, so that appends to other partitions continue.
             drop(busy.inner.lock());
             attempts += 1;
         }
@@ -77,11 +78,11 @@ impl ReplicaManager {
 impl ReplicaManagerSnapshot {
     fn capture(
         led: &[&Arc<Partition>],
-        inners: &[MutexGuard<'_, PartitionInner>],
+        guards: &[MutexGuard<'_, PartitionInner>],
         others: &[&Arc<Partition>],
     ) -> ReplicaManagerSnapshot {
         let mut snapshot = ReplicaManagerSnapshot::default();
-        for (partition, inner) in led.iter().zip(inners) {
+        for (partition, inner) in led.iter().zip(guards) {
             match inner.role {
                 ReplicaRole::Leading(_) => snapshot.leader_partitions.push(LeaderPartitionSnapshot {
                     id: partition.id().clone(),
@@ -89,6 +90,7 @@ impl ReplicaManagerSnapshot {
                     leader_epoch: partition.leader_epoch(),
                     log: inner.log.take_cut(),
                 }),
+                // Leadership moved away before the lock was acquired.
                 ReplicaRole::Following => snapshot.follower_partitions.push(partition.id().clone()),
             }
         }
@@ -99,18 +101,18 @@ impl ReplicaManagerSnapshot {
     }
 }
 
-/// Locks all logs. Unless `is_last` is set, gives up if a log stays busy, releasing all locks and returning that
-/// partition.
+/// Locks all logs. Unless `is_last_attempt` is set, gives up if a log stays busy, releasing all locks and returning
+/// that partition.
 fn lock_all<'a>(
     partitions: &[&'a Arc<Partition>],
-    is_last: bool,
+    is_last_attempt: bool,
 ) -> Result<Vec<MutexGuard<'a, PartitionInner>>, &'a Arc<Partition>> {
     let mut waits = 0;
     let mut locked = Vec::with_capacity(partitions.len());
     for &partition in partitions {
         let inner = match partition.inner.try_lock() {
             Some(inner) => inner,
-            None if is_last => partition.inner.lock(),
+            None if is_last_attempt => partition.inner.lock(),
             None if waits == MAX_WAITS => return Err(partition),
             None => {
                 waits += 1;

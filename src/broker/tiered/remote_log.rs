@@ -86,6 +86,8 @@ impl RemoteLog<'_> {
         Ok(None)
     }
 
+    /// Reads up to `max_bytes` of batches, starting with the one that contains `offset`. With `min_one`, the first
+    /// batch is returned even if it is larger. Returns `None` if the segment has no such batch.
     async fn read_segment(
         &self,
         segment: &RemoteSegment,
@@ -93,6 +95,8 @@ impl RemoteLog<'_> {
         max_bytes: usize,
         min_one: bool,
     ) -> Result<Option<Bytes>, RemoteStorageError> {
+        // A sequential reader resumes at the exact position where it stopped. Otherwise, the sparse index points before
+        // the batch, so read extra bytes to reach it.
         let (mut position, slack_bytes) = match self.reader.position(segment, offset) {
             Some(exact) => (exact, 0),
             None if offset > segment.start => {
@@ -201,10 +205,12 @@ impl RemoteLog<'_> {
         let may_match = |segment: &&RemoteSegment| segment.max_timestamp >= timestamp && segment.end > start;
         for segment in self.state.segments.iter().filter(may_match) {
             let tail = self.reader.tail(segment).await?;
+            let at_least_one_batch = true;
             let mut offset = tail.offset_before(timestamp).max(segment.start).max(start);
 
             while offset < segment.end
-                && let Some(bytes) = self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, true).await?
+                && let Some(bytes) =
+                    self.read_segment(segment, offset, TIME_SEARCH_READ_BYTES, at_least_one_batch).await?
             {
                 let from = offset;
                 for batch in batches(&bytes).map_while(Result::ok) {
@@ -258,6 +264,7 @@ impl RemoteLog<'_> {
         };
 
         let damaged = |error| CorruptSegment(format!("{}: {error}", segment.object));
+        // The segment was inherited from another topic incarnation, whose producers do not apply to this one.
         if !segment.object.starts_with(&format!("{name}/")) {
             start.forget_producers().map_err(damaged)?;
         }
@@ -294,6 +301,7 @@ impl BatchSelector {
     /// Selects the requested batches in `bytes`, stopping at the first corrupt batch.
     fn select(&mut self, bytes: &[u8]) -> RemoteBatchScanResult {
         let offset = self.offsets.start;
+        // `range` covers the selected bytes. While batches are being skipped, it is empty and marks the scan position.
         let mut range = 0..0;
         for batch in batches(bytes).map_while(Result::ok) {
             let batch_end = range.end + batch.size_in_bytes();
@@ -339,6 +347,7 @@ impl BatchSelector {
         // The CRC does not cover the base offset.
         let base_offset = batch.base_offset();
         let follows_gap = base_offset > self.previous_end;
+        // A gap may come from compaction or from a corrupt base offset, which would overlap the following batch.
         let end = match following {
             Some(following) if follows_gap => following,
             _ => self.object_end,

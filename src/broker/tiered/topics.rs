@@ -262,6 +262,7 @@ impl RemoteTopicCatalog {
 
         let known: Vec<String> = clusters.iter().map(|(id, cluster)| cluster.describe(id)).collect();
         let mut forks = BTreeMap::new();
+        // Set the forks aside if any other cluster exists.
         if clusters.values().any(|cluster| !cluster.is_fork) {
             (forks, clusters) = clusters.into_iter().partition(|(_, cluster)| cluster.is_fork);
         } else if clusters.values().flat_map(|fork| &fork.origins).any(|origin| ids.contains(origin)) {
@@ -278,6 +279,7 @@ impl RemoteTopicCatalog {
             return Err(RemoteTopicLookupError::Cluster { url: url.to_owned(), known });
         }
 
+        // Prefer the end of the restore chain, which is the cluster that no other was restored from.
         let is_last = |id: &&String| !clusters.values().any(|cluster| cluster.origins.contains(*id));
         let Some(cluster_id) = clusters.keys().max_by_key(is_last).cloned() else {
             return Err(RemoteTopicLookupError::Empty(url.to_owned()));
@@ -368,19 +370,19 @@ impl RemoteTopicCatalog {
         incarnations: &[TopicIncarnation],
     ) -> Result<Vec<String>, RemoteTopicLookupError> {
         let cluster_id = &incarnation.name.cluster_id;
-        let mut later = incarnation;
+        let mut descendant = incarnation;
         let mut shared_ends = BTreeMap::new();
         let mut notes = Vec::new();
 
         // Bound the loop, because a corrupt store may contain a cycle.
         for _ in 0..incarnations.len() {
-            let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(later)) else { break };
-            for (index, (_, state)) in &later.states {
+            let Some(origin) = incarnations.iter().find(|origin| origin.is_continued_by(descendant)) else { break };
+            for (index, (_, state)) in &descendant.states {
                 if let Some(end) = state.ancestor().and_then(|ancestor| ancestor.end) {
                     shared_ends.entry(*index).and_modify(|known: &mut Offset| *known = end.min(*known)).or_insert(end);
                 }
             }
-            later = origin;
+            descendant = origin;
 
             let origin_id = &origin.name.cluster_id;
             if origin_id == cluster_id {

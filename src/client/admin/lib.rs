@@ -149,8 +149,8 @@ impl Admin {
         offsets::retrying(&self.network, self.timeout, || self.network.any_connection()).await?.version(api)
     }
 
-    /// Sends a request once to a broker that can serve it. KRaft brokers forward requests to the controller, but brokers that
-    /// use ZooKeeper do not.
+    /// Sends a request once to a broker that can serve it. KRaft brokers forward requests to the controller, but
+    /// brokers that use ZooKeeper do not.
     async fn call_once<R: Request>(&self, request: &R) -> Result<R::Response> {
         if R::KEY.spec().on_controller
             && let Some(controller) = self.zookeeper_controller().await?
@@ -183,13 +183,13 @@ impl Admin {
         let error_code = &error_code;
         let last_response = parking_lot::Mutex::new(None);
         let network = &self.network;
-        let slot = &last_response;
+        let last_response_slot = &last_response;
 
         let result = offsets::retrying(network, self.timeout, || async move {
             let response = self.call_once(request).await?;
             match error_code(&response).filter(|code| code.retriable()) {
                 Some(code) => {
-                    *slot.lock() = Some(response);
+                    *last_response_slot.lock() = Some(response);
                     Err(ClientError::kafka(code, R::KEY.name()))
                 }
                 None => Ok(response),

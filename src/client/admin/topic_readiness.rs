@@ -26,7 +26,7 @@ impl Admin {
     pub fn until_usable<'a>(&'a self, names: &'a [String]) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let problem = tokio::select! {
-                result = self.try_topics(names) => result.err().map(|error| error.to_string()),
+                result = self.wait_for_topics_to_be_served(names) => result.err().map(|error| error.to_string()),
                 () = self.network.connector().clock.sleep(READINESS_TIMEOUT) => Some(format!("no response within {READINESS_TIMEOUT:?}")),
             };
             if let Some(problem) = problem {
@@ -35,7 +35,9 @@ impl Admin {
         })
     }
 
-    async fn try_topics(&self, names: &[String]) -> Result<()> {
+    /// Waits until every running broker lists the topics, and then checks that their leaders respond to an offset
+    /// lookup.
+    async fn wait_for_topics_to_be_served(&self, names: &[String]) -> Result<()> {
         if names.is_empty() {
             return Ok(());
         }
@@ -67,6 +69,7 @@ impl Admin {
         let topics = names.iter().map(|name| MetadataRequestTopic { name: Some(name.into()), ..Default::default() });
         let request =
             MetadataRequest { topics: Some(topics.collect()), allow_auto_topic_creation: false, ..Default::default() };
+        // Waiting cannot help with a topic that this user may not describe.
         let is_ready = |topic: &MetadataResponseTopic| match topic.error_code {
             ErrorCode::NONE => topic.partitions.iter().all(|partition| partition.leader_id >= 0),
             code => code == ErrorCode::TOPIC_AUTHORIZATION_FAILED,

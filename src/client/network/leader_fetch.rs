@@ -14,7 +14,7 @@ use crate::network::{BrokerConnectionPurpose, NetworkClient};
 use crate::offsets::local_start;
 
 /// The first version of Fetch that identifies topics by id.
-const TOPIC_IDS: i16 = 13;
+const TOPIC_IDS_MIN_VERSION: i16 = 13;
 /// How long a broker may wait for records before it responds.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
@@ -64,8 +64,9 @@ impl LeaderFetch<'_> {
 
         let request = self.request(network);
         let mut version = connection.version(ApiKey::Fetch)?;
+        // Newer versions identify topics only by id, so an unknown id requires a version that uses names.
         if request.topics.iter().any(|topic| topic.topic_id.is_zero()) {
-            version = version.min(TOPIC_IDS - 1);
+            version = version.min(TOPIC_IDS_MIN_VERSION - 1);
         }
 
         let timeout = self.timeout.min(network.config().request_timeout) + MAX_WAIT;
@@ -86,7 +87,7 @@ impl LeaderFetch<'_> {
         let names: HashMap<_, _> = request.topics.iter().map(|topic| (topic.topic_id, &*topic.topic)).collect();
         let mut by_partition = HashMap::new();
         for topic in response.responses {
-            let name = if version >= TOPIC_IDS {
+            let name = if version >= TOPIC_IDS_MIN_VERSION {
                 names.get(&topic.topic_id).copied().unwrap_or_default()
             } else {
                 &*topic.topic
@@ -101,6 +102,7 @@ impl LeaderFetch<'_> {
             let is_first = results.is_empty();
             let result = self.parse(&fetch.partition, by_partition.remove(&fetch.partition), is_first);
             results.push(match result {
+                // Only the first partition is guaranteed a batch, so only there can an empty result be suspicious.
                 Ok(fetched) if is_first => self.reject_withheld(network, fetch, fetched).await,
                 result => result,
             });
@@ -141,6 +143,8 @@ impl LeaderFetch<'_> {
         }
     }
 
+    /// Returns a partition's complete batches. `is_first` marks the request's first partition, for which the broker
+    /// never truncates the first batch.
     fn parse(&self, partition: &TopicPartition, data: Option<PartitionData>, is_first: bool) -> Result<FetchedBatches> {
         let data = data.ok_or_else(|| ClientError::fetch_failed(ErrorCode::UNKNOWN_SERVER_ERROR, partition, None))?;
         if data.error_code != ErrorCode::NONE {
@@ -171,8 +175,8 @@ impl LeaderFetch<'_> {
         })
     }
 
-    /// A broker sends nothing while its object store is slow or its remote read quota is exceeded. Returns a retriable error
-    /// in that case, so that the records are not mistaken for a gap that compaction left.
+    /// A broker sends nothing while its object store is slow or its remote read quota is exceeded. Returns a retriable
+    /// error in that case, so that the records are not mistaken for a gap that compaction left.
     async fn reject_withheld(
         &self,
         network: &NetworkClient,

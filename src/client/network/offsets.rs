@@ -71,7 +71,8 @@ pub struct ListedOffset {
     pub timestamp: Timestamp,
     /// The epoch of the leader that wrote the record; -1 if the broker did not return one.
     pub leader_epoch: LeaderEpoch,
-    /// Whether the broker knows that DeleteRecords deleted a record at or after the timestamp. Only Strandline reports it.
+    /// Whether the broker knows that DeleteRecords deleted a record at or after the timestamp. Only Strandline reports
+    /// it.
     pub has_deleted_match: bool,
 }
 
@@ -186,6 +187,7 @@ pub fn list_offsets<'a>(
                 if !is_cached {
                     network.refresh(MetadataRequestScope::Topics(topics)).await?;
                 }
+                // An error wrapped in `Ok` ends the retries, even though it is retriable.
                 match list_offsets_once(network, wanted, isolation.is_read_committed(), found).await {
                     Err(error) if error.is_missing_topic() && clock.monotonic() >= missing_until => Ok(Err(error)),
                     result => result.map(Ok),
@@ -255,6 +257,7 @@ pub fn epoch_end<'a>(
     })
 }
 
+/// Looks up the offsets that are not in `found` yet, and adds them to it. Returns the last error, if any.
 async fn list_offsets_once(
     network: &NetworkClient,
     wanted: &HashMap<TopicPartition, Timestamp>,
@@ -280,13 +283,13 @@ async fn list_offsets_once(
     failure.map_or(Ok(()), Err)
 }
 
-/// Looks up each partition's offset once, without retries, and passes each leader's results to `answered` as they
+/// Looks up each partition's offset once, without retries, and passes each leader's results to `on_results` as they
 /// arrive. A missing or unresponsive leader therefore does not delay other partitions.
 pub fn list_offsets_each<'a>(
     network: &'a NetworkClient,
     wanted: &'a [(TopicPartition, Timestamp)],
     read_committed: bool,
-    mut answered: impl FnMut(Vec<(TopicPartition, Result<ListedOffset>)>) + Send + 'a,
+    mut on_results: impl FnMut(Vec<(TopicPartition, Result<ListedOffset>)>) + Send + 'a,
 ) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let view = network.view();
@@ -309,7 +312,7 @@ pub fn list_offsets_each<'a>(
                 timestamp: *timestamp,
             });
         }
-        answered(leaderless);
+        on_results(leaderless);
 
         let calls = requests.into_iter().map(|(leader, topics)| async move {
             let mut names = Vec::new();
@@ -325,8 +328,8 @@ pub fn list_offsets_each<'a>(
         let mut calls: FuturesUnordered<_> = calls.collect();
         while let Some((names, result)) = calls.next().await {
             match result {
-                Ok(response) => answered(listed_offsets(response)),
-                Err(error) => answered(names.into_iter().map(|name| (name, Err(error.clone()))).collect()),
+                Ok(response) => on_results(listed_offsets(response)),
+                Err(error) => on_results(names.into_iter().map(|name| (name, Err(error.clone()))).collect()),
             }
         }
     })
@@ -340,6 +343,7 @@ async fn list_offsets_at(
 ) -> Result<ListOffsetsResponse> {
     let connection = network.connection(leader).await?;
     let version = connection.version(ApiKey::ListOffsets)?;
+    // Versions before 2 have no isolation level.
     let isolation_level = i8::from(read_committed && version >= 2);
     let timeout_ms = network.config().request_timeout.as_millis() as i32;
     let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms };

@@ -150,19 +150,24 @@ pub type Path = Vec<usize>;
 
 /// Returns the fields with `wider` applied to the columns at these paths.
 pub fn widened(fields: &Fields, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> Fields {
-    fn at(kind: &DataType, path: &mut Path, paths: &HashSet<Path>, wider: &dyn Fn(&DataType) -> DataType) -> DataType {
+    fn widen_at(
+        kind: &DataType,
+        path: &mut Path,
+        paths: &HashSet<Path>,
+        wider: &dyn Fn(&DataType) -> DataType,
+    ) -> DataType {
         if paths.contains(path) {
             return wider(kind);
         }
         with_children(kind, |index, child| {
             path.push(index);
-            let kind = at(child.data_type(), path, paths, wider);
+            let kind = widen_at(child.data_type(), path, paths, wider);
             path.pop();
             kind
         })
     }
     let fields = fields.iter().enumerate();
-    fields.map(|(index, field)| retyped(field, at(field.data_type(), &mut vec![index], paths, wider))).collect()
+    fields.map(|(index, field)| retyped(field, widen_at(field.data_type(), &mut vec![index], paths, wider))).collect()
 }
 
 /// Returns a map from field name to index.
@@ -246,7 +251,8 @@ pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String
         DataType::Date32 if number <= LAST_DAY => return None,
         DataType::Date32 => {
             return Some(format!(
-                "field {path} is read as days since 1970, so {number} is after the year 9999: convert its numbers to dates"
+                "field {path} is read as days since 1970, so {number} is after the year 9999: convert its numbers to \
+                 dates"
             ));
         }
         DataType::Timestamp(TimeUnit::Second, _) => "seconds",
@@ -292,6 +298,7 @@ pub fn find(fields: &Fields, name: &str) -> Option<(Path, DataType)> {
                     after(field_name).is_some_and(|after| after.is_empty() || after.starts_with('.'))
                 };
                 let found = fields.iter().enumerate().filter(|(_, field)| is_prefix(field.name()));
+                // Field names may contain dots, so prefer the longest match.
                 let (index, field) = found.max_by_key(|(_, field)| field.name().len())?;
                 remaining.drain(..=field.name().len());
                 (index, field)

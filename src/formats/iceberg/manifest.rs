@@ -106,6 +106,7 @@ fn by_column(key: i32, value: i32, kind: &str) -> Value {
     json!({"type": "array", "logicalType": "map", "items": pair})
 }
 
+/// Returns the Avro schema of a manifest entry. The numbers are the field IDs in the Iceberg specification.
 fn entry_schema(spec: &PartitionSpec) -> Value {
     let partition = spec.fields.iter().map(|field| {
         let kind = match field.transform.as_str() {
@@ -140,6 +141,7 @@ fn entry_schema(spec: &PartitionSpec) -> Value {
     json!({"type": "record", "name": "manifest_entry", "fields": fields})
 }
 
+/// Returns the Avro schema of a manifest list entry. The numbers are the field IDs in the Iceberg specification.
 fn list_schema() -> Value {
     let summary = [
         required(509, "contains_null", "boolean".into()),
@@ -186,17 +188,23 @@ fn write_map<'a, T>(
 
 /// Encodes a manifest. Also returns its manifest list entry, with the path, snapshot ID and sequence numbers unset.
 ///
-/// `mark` is the Avro sync marker: any 16 bytes that do not occur in the file.
-pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, mark: [u8; 16]) -> (Vec<u8>, Manifest) {
+/// The Avro `sync_marker` is any 16 bytes that do not occur in the file.
+pub fn write_manifest(
+    entries: &[Entry],
+    schema: &Schema,
+    spec: &PartitionSpec,
+    sync_marker: [u8; 16],
+) -> (Vec<u8>, Manifest) {
     let mut out = Encoder::default();
     let mut manifest = Manifest { spec_id: spec.spec_id, ..Manifest::default() };
     let mut has_null = false;
-    let mut limits = None::<(i32, i32)>;
+    let mut partition_bounds = None::<(i32, i32)>;
 
     for entry in entries {
         let file = &entry.file;
         out.long(entry.status as i64);
         out.optional(entry.snapshot_id, Encoder::long);
+        // The sequence number is written twice: as the data sequence number and as the file sequence number.
         out.optional(entry.sequence_number, Encoder::long);
         out.optional(entry.sequence_number, Encoder::long);
         // Content type 0 is a data file, as opposed to a delete file.
@@ -224,12 +232,13 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         match file.partition {
             None => has_null = true,
             Some(value) => {
-                limits = Some(limits.map_or((value, value), |(low, high)| (low.min(value), high.max(value))));
+                partition_bounds =
+                    Some(partition_bounds.map_or((value, value), |(low, high)| (low.min(value), high.max(value))));
             }
         }
     }
 
-    manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, limits));
+    manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, partition_bounds));
     let fields = serde_json::to_value(&spec.fields).unwrap_or_default();
     let metadata = [
         ("schema", json!(schema).to_string()),
@@ -239,7 +248,7 @@ pub fn write_manifest(entries: &[Entry], schema: &Schema, spec: &PartitionSpec, 
         ("format-version", "2".to_owned()),
         ("content", "data".to_owned()),
     ];
-    let bytes = file(&entry_schema(spec).to_string(), &metadata, mark, entries.len(), &out);
+    let bytes = file(&entry_schema(spec).to_string(), &metadata, sync_marker, entries.len(), &out);
     manifest.length = bytes.len() as i64;
     (bytes, manifest)
 }
@@ -262,10 +271,10 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
 
         let snapshot_id = input.optional(Decoder::long)?;
         let sequence_number = input.optional(Decoder::long)?;
-        input.optional(Decoder::long)?;
-        input.long()?;
+        let _file_sequence_number = input.optional(Decoder::long)?;
+        let _content_type = input.long()?;
         let path = input.text()?;
-        input.text()?;
+        let _file_format = input.text()?;
         let partition = if has_partition { input.optional(Decoder::int)? } else { None };
 
         let mut file =
@@ -298,25 +307,27 @@ pub fn write_list(
     snapshot: i64,
     parent: Option<i64>,
     sequence: i64,
-    mark: [u8; 16],
+    sync_marker: [u8; 16],
 ) -> Vec<u8> {
     let mut out = Encoder::default();
     for manifest in manifests {
         out.text(&manifest.path);
         out.long(manifest.length);
         out.long(i64::from(manifest.spec_id));
+        // Content type 0 is a manifest of data files, as opposed to delete files.
         out.long(0);
         out.long(manifest.sequence_number);
         out.long(manifest.min_sequence_number);
         out.long(manifest.snapshot_id);
         manifest.file_counts.iter().for_each(|count| out.long(i64::from(*count)));
         manifest.row_counts.iter().for_each(|count| out.long(*count));
-        out.optional(manifest.partitions, |out, (has_null, limits)| {
-            out.list([(has_null, limits)].into_iter(), |out, (has_null, limits)| {
+        out.optional(manifest.partitions, |out, (has_null, bounds)| {
+            out.list([(has_null, bounds)].into_iter(), |out, (has_null, bounds)| {
                 out.boolean(has_null);
+                // This is `contains_nan`. Partition values are integers, so they are never NaN.
                 out.optional(Some(false), Encoder::boolean);
-                out.optional(limits, |out, (low, _)| out.bytes(&low.to_le_bytes()));
-                out.optional(limits, |out, (_, high)| out.bytes(&high.to_le_bytes()));
+                out.optional(bounds, |out, (low, _)| out.bytes(&low.to_le_bytes()));
+                out.optional(bounds, |out, (_, high)| out.bytes(&high.to_le_bytes()));
             });
         });
     }
@@ -327,7 +338,7 @@ pub fn write_list(
         ("sequence-number", sequence.to_string()),
         ("format-version", "2".to_owned()),
     ];
-    file(&list_schema().to_string(), &metadata, mark, manifests.len(), &out)
+    file(&list_schema().to_string(), &metadata, sync_marker, manifests.len(), &out)
 }
 
 /// Decodes a manifest list written by [`write_list`].
@@ -339,7 +350,7 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
         let path = input.text()?;
         let length = input.long()?;
         let spec_id = input.int()?;
-        input.long()?;
+        let _content_type = input.long()?;
         let sequence_number = input.long()?;
         let min_sequence_number = input.long()?;
         let snapshot_id = input.long()?;

@@ -41,6 +41,7 @@ impl NumberParts {
         let exponent = exponent.parse::<i32>().ok()?;
 
         let digits = format!("{whole}{fraction}");
+        // Normalize, so that equal numbers have equal parts: trailing zeros move into the exponent.
         let kept = digits.trim_end_matches('0');
         let exponent = i64::from(exponent) - fraction.len() as i64 + (digits.len() - kept.len()) as i64;
         let digits = kept.trim_start_matches('0').to_owned();
@@ -119,6 +120,7 @@ fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
     };
+    // JSON forbids leading zeros, and requires digits on both sides of the point.
     if digits.len() > 16 || matches!(digits, [b'0', b'0'..=b'9', ..] | [b'.', ..] | [.., b'.'] | []) {
         return None;
     }
@@ -171,24 +173,27 @@ pub fn exact(text: &[u8]) -> Option<f64> {
     nearest(text).filter(|value| text.len() <= 16 || keeps_digits(text, *value))
 }
 
+/// Returns whether `value`, the double nearest to `text`, preserves the digits of `text`.
 fn keeps_digits(text: &[u8], value: f64) -> bool {
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
-    let sign = usize::from(text.starts_with(b"-"));
-    let whole = sign + text[sign..].iter().take_while(is_digit).count();
-    let point = usize::from(text.get(whole) == Some(&b'.'));
-    let decimals = text[whole + point..].iter().take_while(is_digit).count();
+    let sign_len = usize::from(text.starts_with(b"-"));
+    let whole_end = sign_len + text[sign_len..].iter().take_while(is_digit).count();
+    let point_len = usize::from(text.get(whole_end) == Some(&b'.'));
+    let decimals = text[whole_end + point_len..].iter().take_while(is_digit).count();
 
-    if point == 1 && whole + point + decimals == text.len() && (decimals <= 6 || whole > 15) {
+    // A fixed-point number with few decimals, or with a long whole part, must print back exactly.
+    if point_len == 1 && whole_end + point_len + decimals == text.len() && (decimals <= 6 || whole_end > 15) {
         return decimals < 1_100 && format!("{value:.decimals$}").as_bytes() == text;
     }
 
     // Leading zeros are not significant.
-    let zeros = if text[sign] == b'0' {
-        1 + text[whole + point..].iter().take_while(|digit| **digit == b'0').count()
+    let zeros = if text[sign_len] == b'0' {
+        1 + text[whole_end + point_len..].iter().take_while(|digit| **digit == b'0').count()
     } else {
         0
     };
-    if (whole - sign + decimals).saturating_sub(zeros) <= 17 {
+    // A printed double has up to 17 significant digits, so accept that many.
+    if (whole_end - sign_len + decimals).saturating_sub(zeros) <= 17 {
         return true;
     }
 

@@ -92,6 +92,7 @@ impl Seen {
     }
 
     /// The general path of [`Seen::observe`].
+    /// Returns whether the cell is one of the column's first few words, which may indicate a unit or total row.
     fn observe_slow(&mut self, cell: &str, row: u64, line: u64) -> bool {
         let odd = || Odd { row, line, cell: cell.to_owned() };
         if is_missing(cell) {
@@ -149,6 +150,7 @@ impl Seen {
         self.cell_count -= 1;
         self.not_booleans -= u64::from(boolean(cell).is_none());
         let is_text = DecimalSeparator::Point.number(cell).or(DecimalSeparator::Comma.number(cell)).is_none();
+        // Counting stops above `MAX_ODD`, so a count beyond that limit must stay there.
         self.text_count -= u64::from(is_text && self.text_count <= MAX_ODD);
         self.first_texts.retain(|odd| odd.row != row);
     }
@@ -162,9 +164,13 @@ impl Seen {
         }
     }
 
-    /// Returns the column's type. `given` is the decimal separator that the user specified, and `file` is the one
+    /// Returns the column's type. The decimal separator is `user_separator` if specified; `file_separator` is the one
     /// inferred from the other columns. Returns `None` if the type depends on a separator that is unknown.
-    pub(crate) fn kind(&self, given: Option<DecimalSeparator>, file: Option<DecimalSeparator>) -> Option<Type> {
+    pub(crate) fn kind(
+        &self,
+        user_separator: Option<DecimalSeparator>,
+        file_separator: Option<DecimalSeparator>,
+    ) -> Option<Type> {
         let is_boolean = self.not_booleans == 0;
         if self.cell_count == 0
             || (self.text_count > 0 && !is_boolean)
@@ -176,14 +182,14 @@ impl Seen {
             return Some(Type::Boolean);
         }
 
-        match given {
+        match user_separator {
             Some(DecimalSeparator::Point) if self.rules_out_point => return Some(Type::Text),
             Some(DecimalSeparator::Comma) if self.rules_out_comma => return Some(Type::Text),
-            Some(given) => return Some(Type::Number(given)),
+            Some(user_separator) => return Some(Type::Number(user_separator)),
             None => {}
         }
 
-        match self.decimal().or(file) {
+        match self.decimal().or(file_separator) {
             Some(decimal) => Some(Type::Number(decimal)),
             None if self.ambiguous_number.is_none() => Some(Type::Number(DecimalSeparator::Point)),
             None => None,

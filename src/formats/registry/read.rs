@@ -215,6 +215,7 @@ impl RegistryImage {
         self.subjects
             .iter()
             .filter(move |(subject, versions)| {
+                // The prefix `:*:` matches subjects in every context.
                 let is_named = match prefix.strip_prefix(":*:") {
                     Some(prefix) => subject.name.starts_with(prefix),
                     None => {
@@ -246,13 +247,13 @@ impl RegistryImage {
         &self,
         subject: &Subject,
         number: Number,
-        deleted: bool,
+        includes_deleted: bool,
     ) -> Result<(i32, &Version), RegistryApiError> {
-        let is_known = self.versions(subject).any(|(_, version)| deleted || !version.is_deleted);
+        let is_known = self.versions(subject).any(|(_, version)| includes_deleted || !version.is_deleted);
         if !is_known {
             return Err(RegistryApiError::no_subject(subject));
         }
-        let mut versions = self.versions(subject).filter(|(_, version)| deleted || !version.is_deleted);
+        let mut versions = self.versions(subject).filter(|(_, version)| includes_deleted || !version.is_deleted);
         match number {
             None => versions.next_back().ok_or_else(|| RegistryApiError::no_subject(subject)),
             Some(number) => {
@@ -284,23 +285,26 @@ impl RegistryImage {
         parsed.and_then(|parsed| parsed.formatted(format)).unwrap_or_else(|| definition.text.clone())
     }
 
+    /// Returns the newest version of `subject` whose metadata contains all `wanted` properties.
     fn with_metadata(
         &self,
         subject: &Subject,
         wanted: &[(String, String)],
-        shown: &VersionFilter,
+        filter: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
-        self.version(subject, None, shown.includes_deleted)?;
-        let has = |version: &Version| {
+        // Report a missing subject with its own error code.
+        self.version(subject, None, filter.includes_deleted)?;
+        let has_properties = |version: &Version| {
             let properties = version.definition.metadata.as_ref().and_then(|metadata| metadata.get("properties"));
             wanted.iter().all(|(key, value)| {
                 properties.and_then(|properties| properties.get(key)).and_then(Value::as_str) == Some(value)
             })
         };
-        let mut found = self.versions(subject).filter(|(_, version)| is_shown(version, shown) && has(version));
+        let mut found =
+            self.versions(subject).filter(|(_, version)| is_shown(version, filter) && has_properties(version));
         let (number, version) =
             found.next_back().ok_or_else(|| RegistryApiError::no_schema("with these properties"))?;
-        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &shown.format)))
+        Ok(RegistryResponse::Json(self.version_json(subject, number, version, &filter.format)))
     }
 
     /// Looks up a schema by ID, and returns its context and definition.
@@ -323,11 +327,12 @@ impl RegistryImage {
         Ok(versions.collect())
     }
 
+    /// Returns the IDs of the schemas that reference a version of `subject`.
     fn referenced_by(
         &self,
         subject: &Subject,
         number: Number,
-        shown: &VersionFilter,
+        filter: &VersionFilter,
     ) -> Result<RegistryResponse, RegistryApiError> {
         let includes_deleted = true;
         let (number, _) = self.version(subject, number, includes_deleted)?;
@@ -336,7 +341,7 @@ impl RegistryImage {
             .subjects
             .iter()
             .flat_map(|(subject, versions)| versions.values().map(move |version| (subject, version)))
-            .filter(|(_, version)| shown.includes_deleted || !version.is_deleted)
+            .filter(|(_, version)| filter.includes_deleted || !version.is_deleted)
             .filter(|(subject, version)| {
                 version.definition.references.iter().any(|reference| referred(reference, subject) == target)
             })
@@ -345,6 +350,7 @@ impl RegistryImage {
         Ok(list(ids.into_iter().map(Value::from)))
     }
 
+    /// Returns the config of `scope`. With `or_global`, a scope without its own config reports the inherited level.
     fn config(&self, scope: &Subject, or_global: bool) -> Result<RegistryResponse, RegistryApiError> {
         let level = || Value::from(self.level_name(scope));
         let own = self.own_config(scope).cloned();
@@ -416,6 +422,7 @@ impl RegistryImage {
     ) -> Result<Definition, RegistryApiError> {
         let mut definition = posted.definition.clone();
         for reference in &mut definition.references {
+            // Version -1 means the latest version. Pin it, so that the stored schema does not change later.
             if reference.version == -1
                 && let (target, _) = referred(reference, subject)
                 && let Some((latest, _)) = self.live_versions(&target).next_back()
@@ -465,6 +472,8 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(self.version_json(subject, number, version, &posted.filter.format)))
     }
 
+    /// Tests a posted schema's compatibility without registering it. `version` is `None` to check the versions that the
+    /// compatibility level requires, and `Some(None)` to check the latest version.
     fn check(
         &self,
         subject: &Subject,

@@ -129,6 +129,7 @@ impl Table {
         change.columns.fields.store(&mut next.properties);
 
         let uploaded: Vec<_> = change.files.iter().map(|file| file.path.clone()).collect();
+        // A change without files updates only the table's metadata, and creates no snapshot.
         let mut manifests = self.manifests.clone();
         if !change.files.is_empty() {
             let id = rand::random_range(1..i64::MAX);
@@ -137,7 +138,7 @@ impl Table {
             let entry = |file| Entry { status: Status::Added, snapshot_id: Some(id), sequence_number: None, file };
             let entries: Vec<_> = change.files.into_iter().map(entry).collect();
             manifests = self.manifests();
-            manifests.push(self.write_files(&format!("{name}-files"), &entries, &next, id).await?);
+            manifests.push(self.write_manifest_file(&format!("{name}-files"), &entries, &next, id).await?);
             let new = NewSnapshot { id, manifest_list: String::new(), operation: "append", added, removed: [0; 3] };
             self.write_list(&name, &manifests, &mut next, new).await?;
         }
@@ -169,11 +170,11 @@ impl Table {
         kept.extend(added.into_iter().map(mark_added));
 
         let mut manifests = closed;
-        manifests.push(self.write_files(&format!("{name}-files"), &kept, &next, id).await?);
+        manifests.push(self.write_manifest_file(&format!("{name}-files"), &kept, &next, id).await?);
         if !removed.is_empty() {
             let mark_deleted = |entry| Entry { status: Status::Deleted, snapshot_id: Some(id), ..entry };
             let removed: Vec<_> = removed.into_iter().map(mark_deleted).collect();
-            manifests.push(self.write_files(&format!("{name}-removed"), &removed, &next, id).await?);
+            manifests.push(self.write_manifest_file(&format!("{name}-removed"), &removed, &next, id).await?);
         }
 
         let new = NewSnapshot {
@@ -202,7 +203,7 @@ impl Table {
     }
 
     /// Writes a manifest, and returns its manifest list entry.
-    async fn write_files(
+    async fn write_manifest_file(
         &self,
         name: &str,
         entries: &[Entry],
@@ -213,6 +214,7 @@ impl Table {
         let name = format!("metadata/{name}.avro");
         self.dir.put(&name, bytes).await?;
         let sequence_number = next.last_sequence_number + 1;
+        // An entry without a sequence number inherits the new snapshot's.
         let min_sequence_number = entries
             .iter()
             .map(|entry| entry.sequence_number.unwrap_or(sequence_number))
@@ -240,6 +242,7 @@ impl Table {
     /// Commits `next` as the table's metadata. If another broker committed first, deletes the data files in `uploaded`.
     async fn finish(&mut self, mut next: TableMetadata, manifests: Vec<Manifest>, uploaded: Vec<String>) -> Result<()> {
         let version = self.next_version();
+        // The slack lets snapshots expire in batches rather than on every commit.
         let expired = if next.snapshots.len() > RETAINED_SNAPSHOTS + EXPIRY_SLACK {
             next.expire_snapshots(RETAINED_SNAPSHOTS)
         } else {
@@ -247,6 +250,7 @@ impl Table {
         };
 
         if let Err(error) = self.dir.commit(version, &next).await {
+            // After any other error the commit may have succeeded, so its files must stay.
             if let TableError::Conflict = &error {
                 self.dir.delete(uploaded).await;
             }
@@ -256,6 +260,7 @@ impl Table {
         self.version = version;
         self.metadata = next;
         self.manifests = manifests;
+        // Delete the metadata file that has just left the window of retained versions.
         if let Some(old) = version.checked_sub(KEPT_VERSIONS as u64 + 1).filter(|old| *old > 0) {
             self.dir.delete(vec![metadata_name(old)]).await;
         }

@@ -58,6 +58,7 @@ impl BatchWriter<'_> {
                     vec![values.clone()],
                 )?;
             }
+            // A tombstone is treated as an empty object, so its value columns are null.
             ValueColumns::Json => {
                 let objects: Vec<_> =
                     (0..).zip(bytes.iter().map(|value| value.map_or(&b"{}"[..], json::data))).collect();
@@ -100,20 +101,24 @@ impl BatchWriter<'_> {
         self.write_rows(rows, found.filter_map(|(id, column)| Some((id?, column))).collect())
     }
 
-    fn write_objects(&mut self, objects: &[(u32, &[u8])], bad: &mut InvalidRows) -> Result<()> {
+    /// Writes JSON objects, given with their row numbers, adding columns as needed. Invalid rows are appended to
+    /// `invalid_rows`.
+    fn write_objects(&mut self, objects: &[(u32, &[u8])], invalid_rows: &mut InvalidRows) -> Result<()> {
         let mut router = Router::new(&self.files.columns);
         let mut out = Vec::new();
         let mut write_all = |router: &mut Router, attempt: Attempt| -> Vec<_> {
-            let is_last = attempt == Attempt::Last;
+            let is_final_pass = attempt == Attempt::Last;
             out.clear();
             let write = |(_, json): &(u32, &[u8])| {
                 let start = out.len();
                 let json = if json.trim_ascii() == b"null" { b"{}" } else { *json };
-                router.write(json, is_last, &mut out).map(|cells| (start..out.len(), cells))
+                router.write(json, is_final_pass, &mut out).map(|cells| (start..out.len(), cells))
             };
             objects.iter().map(write).collect()
         };
 
+        // Rewrite each object with column IDs as its keys. If any field lacks a column, extend the schema and start
+        // again.
         let mut written = write_all(&mut router, Attempt::First);
         if written.contains(&Err(RouteError::NoColumn)) {
             let unrouted = objects.iter().zip(&written).filter(|(_, result)| **result == Err(RouteError::NoColumn));
@@ -124,6 +129,7 @@ impl BatchWriter<'_> {
         let schema = Arc::new(Schema::new(router.fields()));
         router.store(&mut self.files.columns);
 
+        // Decode the rewritten objects into Arrow in chunks, to bound memory use.
         let mut chunk = Vec::new();
         let mut cells = 0;
         for (index, ((row, json), written)) in objects.iter().zip(written).enumerate() {
@@ -132,9 +138,10 @@ impl BatchWriter<'_> {
                     chunk.push((*row, &out[range]));
                     cells += row_cells;
                 }
-                Err(_) => bad.push((*row, why_no_json(json))),
+                Err(_) => invalid_rows.push((*row, why_no_json(json))),
             }
-            if chunk.is_empty() || cells < CELLS_PER_CHUNK && index + 1 < objects.len() {
+            let can_grow = cells < CELLS_PER_CHUNK && index + 1 < objects.len();
+            if chunk.is_empty() || can_grow {
                 continue;
             }
 
@@ -144,7 +151,7 @@ impl BatchWriter<'_> {
                 let mut is_good = vec![true; chunk.len()];
                 for (position, reason) in rejected {
                     is_good[position] = false;
-                    bad.push((chunk[position].0, reason));
+                    invalid_rows.push((chunk[position].0, reason));
                 }
                 chunk =
                     chunk.into_iter().zip(&is_good).filter(|(_, is_good)| **is_good).map(|(entry, _)| entry).collect();
@@ -166,6 +173,7 @@ impl BatchWriter<'_> {
             return Ok(());
         }
 
+        // If `rows` is the whole batch in order, the columns need no copy.
         let selection =
             (rows.len() < self.batch.num_rows() || !rows.is_sorted()).then(|| UInt32Array::from(rows.to_vec()));
         for scan_column in ScanColumn::ALL.into_iter().filter(|scan_column| *scan_column != ScanColumn::Value) {
@@ -190,12 +198,12 @@ fn why_no_json(value: &[u8]) -> String {
 /// Converts a struct's nanosecond times to microseconds, Iceberg's unit. If any value has sub-microsecond digits, the
 /// remainders (0 to 999) go in a sibling `.nanos` field.
 fn with_nanos(array: &StructArray) -> std::result::Result<StructArray, ArrowError> {
-    fn within(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
+    fn convert_nested(column: &ArrayRef) -> std::result::Result<ArrayRef, ArrowError> {
         Ok(match column.data_type() {
             DataType::Struct(_) => Arc::new(with_nanos(column.as_struct())?),
             DataType::List(_) => {
                 let lists = column.as_list::<i32>();
-                let items = within(lists.values())?;
+                let items = convert_nested(lists.values())?;
                 let item = Arc::new(Field::new_list_field(items.data_type().clone(), true));
                 Arc::new(ListArray::try_new(item, lists.offsets().clone(), items, lists.nulls().cloned())?)
             }
@@ -209,7 +217,7 @@ fn with_nanos(array: &StructArray) -> std::result::Result<StructArray, ArrowErro
             DataType::Timestamp(TimeUnit::Nanosecond, zone) => DataType::Timestamp(TimeUnit::Microsecond, zone.clone()),
             DataType::Time64(TimeUnit::Nanosecond) => DataType::Time64(TimeUnit::Microsecond),
             _ => {
-                named.push((field.name().clone(), within(column)?));
+                named.push((field.name().clone(), convert_nested(column)?));
                 continue;
             }
         };

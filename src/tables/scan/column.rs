@@ -92,6 +92,7 @@ impl ColumnBuilder {
                 bytes.extend_from_slice(value)
             }
             (ColumnValueBuffer::Fixed { width, bytes }, value) => {
+                // A null, or a value of the wrong width, still occupies one slot. The latter is reported as invalid.
                 if let Some(value) = value {
                     self.invalid_rows.push((self.nulls.len(), value.to_vec()));
                 }
@@ -111,21 +112,24 @@ impl ColumnBuilder {
         let nulls = self.nulls.finish();
         let is_text = self.decoding == PrimitiveSerdeFormat::Utf8;
         match self.cells {
-            ColumnValueBuffer::Fixed { bytes, .. } => {
-                Ok(DecodedArrowColumn { array: numbers(self.decoding, &bytes, nulls), invalid_rows: self.invalid_rows })
-            }
+            ColumnValueBuffer::Fixed { bytes, .. } => Ok(DecodedArrowColumn {
+                array: number_column(self.decoding, &bytes, nulls),
+                invalid_rows: self.invalid_rows,
+            }),
             ColumnValueBuffer::Views { mut views, .. } => {
                 let array = without_unused_blocks(views.finish())?;
                 if !is_text {
                     return Ok(DecodedArrowColumn { array: Arc::new(array), invalid_rows: Vec::new() });
                 }
 
+                // Validate the whole column first, and search row by row only if that fails.
                 let bad = match array.clone().to_string_view() {
                     Ok(array) => return Ok(DecodedArrowColumn { array: Arc::new(array), invalid_rows: Vec::new() }),
                     Err(_) => invalid_utf8_rows((0..array.len()).map(|row| array.value(row))),
                 };
 
                 let nulls = without(array.nulls(), array.len(), &bad);
+                // Arrow requires valid UTF-8 even in null cells, so replace the invalid views with empty ones.
                 let mut views = array.views().to_vec();
                 for (row, _) in &bad {
                     views[*row] = 0;
@@ -133,7 +137,9 @@ impl ColumnBuilder {
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
                 Ok(DecodedArrowColumn { array: Arc::new(array.to_string_view()?), invalid_rows: bad })
             }
-            ColumnValueBuffer::Run { ends, bytes } => run(ends, bytes.finish(), nulls, is_text, self.binary),
+            ColumnValueBuffer::Run { ends, bytes } => {
+                contiguous_column(ends, bytes.finish(), nulls, is_text, self.binary)
+            }
         }
     }
 }
@@ -146,8 +152,9 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
     let view_columns = || batch.columns().iter().filter_map(views);
 
     // Keys and values share their blocks.
-    let held = view_columns().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
-    if 4 * view_columns().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= held {
+    let retained_bytes =
+        view_columns().map(|views| views.data_buffers().iter().map(Buffer::len).sum()).max().unwrap_or(0);
+    if 4 * view_columns().map(|views| views.total_buffer_bytes_used()).sum::<usize>() >= retained_bytes {
         return Ok(batch);
     }
 
@@ -160,8 +167,8 @@ pub(super) fn compacted(batch: RecordBatch) -> Result<RecordBatch, ArrowError> {
 
 /// Appends a view of `value`, which must be a slice of `block` if there is one.
 ///
-/// The builder checks each view while its value is in the CPU cache. Validating a finished array would cost a cache miss
-/// per row.
+/// The builder checks each view while its value is in the CPU cache. Validating a finished array would cost a cache
+/// miss per row.
 #[inline(always)]
 fn push_view(views: &mut BinaryViewBuilder, block: Option<(u32, usize)>, value: &[u8]) {
     // A block is smaller than 4 GiB, so the offset and the length fit in a `u32`.
@@ -199,7 +206,9 @@ fn without(nulls: Option<&NullBuffer>, len: usize, rows: &[(usize, Vec<u8>)]) ->
     Some(NullBuffer::from(valid))
 }
 
-fn run(
+/// Builds a string or binary column from contiguous `values` and their offsets, `ends`. In a string column, cells with
+/// invalid UTF-8 become null and are reported as invalid rows.
+fn contiguous_column(
     ends: Vec<i64>,
     values: Buffer,
     nulls: Option<NullBuffer>,
@@ -230,7 +239,7 @@ fn run(
     Ok(DecodedArrowColumn { array, invalid_rows: bad })
 }
 
-fn numbers(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
+fn number_column(decoding: PrimitiveSerdeFormat, bytes: &[u8], nulls: Option<NullBuffer>) -> ArrayRef {
     fn array<T: ArrowPrimitiveType, const N: usize>(
         bytes: &[u8],
         nulls: Option<NullBuffer>,

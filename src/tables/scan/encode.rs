@@ -135,7 +135,7 @@ impl RowEncoder {
             key: arrays_for(&plan.key)?,
             value: arrays_for(&plan.value)?,
             partition,
-            timestamp: plan.timestamp.map(|index| millis(batch.column(index), plan)).transpose()?,
+            timestamp: plan.timestamp.map(|index| to_unix_millis(batch.column(index), plan)).transpose()?,
             headers: plan.headers.map(|index| HeaderColumnValues::new(batch.column(index))).transpose()?.flatten(),
         })
     }
@@ -154,8 +154,8 @@ impl RowEncoder {
         start: usize,
         mut sink: impl FnMut(usize, RowEncodeResult<'_>) -> bool,
     ) -> Result<usize, ArrowError> {
-        let mut key = self.key.next(&plan.key)?;
-        let mut value = self.value.next(&plan.value)?;
+        let mut key = self.key.row_encoder(&plan.key)?;
+        let mut value = self.value.row_encoder(&plan.value)?;
         let mut headers: Vec<Header<'_>> = Vec::new();
         let advice = plan.declaration_hint.as_deref();
 
@@ -193,6 +193,7 @@ impl RowEncoder {
         Ok(self.count)
     }
 
+    /// Returns the partition for `row`, or `None` to let the producer's partitioner choose.
     #[inline(always)]
     fn partition(&self, target: &ResolvedPartitioning, row: usize) -> Result<Option<i32>, ClientError> {
         let Some(column) = &self.partition else {
@@ -220,7 +221,8 @@ impl RowEncoder {
 }
 
 impl KeyOrValueArrowArrays {
-    fn next<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
+    /// Returns a row encoder for these arrays, which must have been prepared for `encoding`.
+    fn row_encoder<'a>(&'a self, encoding: &'a KeyOrValueEncodingPlan) -> Result<KeyOrValueRowEncoder<'a>, ArrowError> {
         match (self, encoding) {
             (KeyOrValueArrowArrays::Object(columns), KeyOrValueEncodingPlan::Object(encoding)) => {
                 Ok(KeyOrValueRowEncoder::Object(JsonRowWriter::new(encoding, columns)?))
@@ -242,6 +244,7 @@ impl KeyOrValueArrowArrays {
 }
 
 impl KeyOrValueRowEncoder<'_> {
+    /// Encodes the key or value of `row`, or returns `None` if it is null. `advice` is appended to any error message.
     #[inline]
     fn get(&mut self, row: usize, advice: Option<&str>) -> Result<Option<&[u8]>, ClientError> {
         let encoded = match self {
@@ -354,6 +357,7 @@ impl HeaderColumnValues {
         }))
     }
 
+    /// Appends the headers of `row` to `headers`.
     fn get<'a>(&'a self, row: usize, headers: &mut Vec<Header<'a>>) -> Result<(), ClientError> {
         if self.nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
             return Ok(());
@@ -412,7 +416,7 @@ fn integers(column: &ArrayRef) -> Result<ArrayRef, ArrowError> {
 }
 
 /// Converts a time column to Unix milliseconds. If the plan has `only_timestamp`, flags any loss of precision there.
-fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
+fn to_unix_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, ArrowError> {
     let flat = unpack(column)?;
     let per_second = match flat.data_type() {
         DataType::Timestamp(unit, _) => per_second(*unit),
@@ -427,7 +431,9 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
     let divisor = per_second / 1_000;
     let numbers = numbers.as_primitive::<Int64Type>();
     match (divisor, &plan.only_timestamp) {
+        // The unit is already milliseconds.
         (1, _) => return Ok(numbers.clone()),
+        // The unit is seconds, for which the integer division above yields 0.
         (0, _) => {
             let overflow =
                 |seconds| format!("timestamp {seconds} is out of range: in milliseconds it must fit into 64 bits");
@@ -435,6 +441,7 @@ fn millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Array, Arro
                 seconds.checked_mul(1_000).ok_or_else(|| ArrowError::ComputeError(overflow(seconds)))
             });
         }
+        // The key and value do not store this column, so the fractions of a millisecond are lost. Flag a warning.
         (_, Some(TimestampOnlyColumn { is_truncated, .. }))
             if numbers.iter().flatten().any(|number| number % divisor != 0) =>
         {

@@ -19,7 +19,8 @@ impl TopicScan {
     /// a string.
     ///
     /// # Errors
-    /// [`ScanError::Invalid`] for too many fields, and the errors of [`ScanReader::next_batch`](super::ScanReader::next_batch).
+    /// [`ScanError::Invalid`] for too many fields, and the errors of
+    /// [`ScanReader::next_batch`](super::ScanReader::next_batch).
     pub fn infer_json_key(&self, rows: Option<usize>) -> Result<Fields, ScanError> {
         let own = infer(&self.sample_or_all(rows), &self.scan_schema.date_fields)?;
         if own.is_empty() {
@@ -75,10 +76,10 @@ impl JsonKeyColumnBuilder {
         notices: &mut DecodeWarnings,
     ) -> Result<(ArrayRef, bool), ScanError> {
         let decoded = self.json.finish()?;
-        let mut misfits = false;
+        let mut has_misfits = false;
         for bad in &decoded.bad_values {
             match &bad.reason {
-                MismatchReason::Field(misfit) => misfits |= !misfit.is_unreadable,
+                MismatchReason::Field(misfit) => has_misfits |= !misfit.is_unreadable,
                 MismatchReason::Value(_) => self.nulls.set_bit(bad.row, false),
             }
         }
@@ -86,6 +87,6 @@ impl JsonKeyColumnBuilder {
         notices.left_out.extend(decoded.omitted_fields.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
         let rows = self.nulls.len();
         let keys = StructArray::try_new_with_length(self.fields, decoded.columns, self.nulls.finish(), rows)?;
-        Ok((Arc::new(keys), misfits))
+        Ok((Arc::new(keys), has_misfits))
     }
 }

@@ -154,6 +154,7 @@ impl ArrowProduceOptions {
     /// Returns the names of the columns that are excluded from the default value because they have another role.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
+        // `RestAndKey` keeps the key's columns in the value.
         if self.value != KeyOrValueColumnMapping::RestAndKey {
             used.extend(self.key.names());
             used.extend(self.value.names());
@@ -195,25 +196,28 @@ impl ArrowProducePlan {
     /// [`ArrowProduceError::Invalid`] if a column is missing or has an unsupported type.
     pub fn new(schema: &Schema, options: &ArrowProduceOptions) -> Result<ArrowProducePlan, ArrowProduceError> {
         let columns = ColumnIndexByName::new(schema);
-        let rest = options.default_value_columns(schema);
-        let encoding_plan = |what: &str, mapping: &KeyOrValueColumnMapping| match mapping {
+        let default_value_columns = options.default_value_columns(schema);
+        let encoding_plan = |role: &str, mapping: &KeyOrValueColumnMapping| match mapping {
             KeyOrValueColumnMapping::Null => Ok(KeyOrValueEncodingPlan::Null),
             KeyOrValueColumnMapping::Column(name) => {
-                let (index, field) = columns.find(what, name)?;
-                check_bytes(what, field)?;
+                let (index, field) = columns.find(role, name)?;
+                check_bytes(role, field)?;
                 Ok(KeyOrValueEncodingPlan::Column(index))
             }
             KeyOrValueColumnMapping::Object(names) if names.is_empty() => {
-                Err(ArrowProduceError::Invalid(format!("{what} is an empty list: name the columns of the JSON object")))
+                Err(ArrowProduceError::Invalid(format!("{role} is an empty list: name the columns of the JSON object")))
             }
-            KeyOrValueColumnMapping::Object(names) => object(&columns, what, names),
-            KeyOrValueColumnMapping::Rest if rest.is_empty() && options.tombstones.is_some() => {
+            KeyOrValueColumnMapping::Object(names) => json_object_plan(&columns, role, names),
+            // No column is left for the value, which is acceptable as long as every row is a tombstone.
+            KeyOrValueColumnMapping::Rest if default_value_columns.is_empty() && options.tombstones.is_some() => {
                 Ok(KeyOrValueEncodingPlan::Lacking)
             }
-            KeyOrValueColumnMapping::Rest if rest.is_empty() && !schema.fields().is_empty() => {
+            KeyOrValueColumnMapping::Rest if default_value_columns.is_empty() && !schema.fields().is_empty() => {
                 Err(ArrowProduceError::Invalid(NO_VALUE.to_owned()))
             }
-            KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => object(&columns, what, &rest),
+            KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey => {
+                json_object_plan(&columns, role, &default_value_columns)
+            }
         };
 
         let partition = resolve_partitioning(&columns, &options.partition)?;
@@ -249,6 +253,7 @@ impl ArrowProducePlan {
             (KeyOrValueEncodingPlan::Object(object), Some(index)) => object.columns.contains(&index),
             _ => false,
         };
+        // If only the record timestamp stores the time column, truncating it to milliseconds deserves a warning.
         let only_timestamp = match &options.timestamp {
             Some(name) if !has_time(&key) && !has_time(&value) => {
                 Some(TimestampOnlyColumn { name: name.clone(), is_truncated: OnceLock::new() })
@@ -257,7 +262,7 @@ impl ArrowProducePlan {
         };
         let is_in_value = |name: &str| {
             matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
-                && rest.iter().any(|column| column == name)
+                && default_value_columns.iter().any(|column| column == name)
         };
 
         Ok(ArrowProducePlan {
@@ -377,29 +382,30 @@ pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
 }
 
 /// Plans a JSON object made of the named columns.
-fn object(
+fn json_object_plan(
     columns: &ColumnIndexByName<'_>,
-    what: &str,
+    role: &str,
     names: &[String],
 ) -> Result<KeyOrValueEncodingPlan, ArrowProduceError> {
     let mut found = Vec::with_capacity(names.len());
     let mut seen = HashSet::new();
     for name in names {
-        found.push(columns.find(what, name)?);
+        found.push(columns.find(role, name)?);
         if !seen.insert(name) {
-            return Err(ArrowProduceError::Invalid(format!("{what} has column {name:?} twice: name it once")));
+            return Err(ArrowProduceError::Invalid(format!("{role} has column {name:?} twice: name it once")));
         }
     }
 
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
-    if what == "value" {
+    // A scan prefixes fields such as `timestamp` with `value.`. Strip the prefix, so that the names round-trip.
+    if role == "value" {
         for (name, field) in names_in_value(&fields).into_iter().zip(&mut fields) {
             field.set_name(name);
         }
     }
 
     let found: Vec<_> = found.iter().map(|(index, _)| *index).zip(&fields).collect();
-    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(what, &found)?)))
+    Ok(KeyOrValueEncodingPlan::Object(Box::new(json_encoding_plan(role, &found)?)))
 }
 
 pub(super) fn json_encoding_plan(
@@ -462,6 +468,7 @@ pub(super) fn cell_conversion(kind: &DataType) -> Option<CellToBytesConversion> 
         LargeBinary | LargeUtf8 => CellToBytesConversion::Bytes(LargeBinary),
         BinaryView | Utf8View => CellToBytesConversion::Bytes(BinaryView),
         FixedSizeBinary(width) => CellToBytesConversion::Bytes(FixedSizeBinary(width)),
+        // Kafka's serializers have only signed integers of 16, 32 and 64 bits, so use the smallest that fits.
         Int8 | UInt8 | Int16 => CellToBytesConversion::Number(Int16),
         UInt16 | Int32 => CellToBytesConversion::Number(Int32),
         UInt32 | Int64 => CellToBytesConversion::Number(Int64),
@@ -488,6 +495,7 @@ fn check_bytes(what: &str, field: &Field) -> Result<(), ArrowProduceError> {
     }
 }
 
+/// Returns whether `kind` can hold record headers: a map, or a list of `key` and `value` structs, of text or bytes.
 fn is_headers(kind: &DataType) -> bool {
     let entries = if let DataType::Map(entries, _) = kind { Some(entries) } else { item_of(kind) };
     let Some(pairs) = entries.map(|entries| entries.data_type()) else { return kind.is_null() };

@@ -187,13 +187,13 @@ impl Groups {
         }
 
         let committed = offsets.committed;
-        let mut partitions: BTreeMap<&TopicPartition, Option<usize>> =
+        let mut member_by_partition: BTreeMap<&TopicPartition, Option<usize>> =
             committed.keys().map(|partition| (partition, None)).collect();
         for (index, member) in group.members.iter().enumerate() {
-            partitions.extend(member.assignment.iter().map(|partition| (partition, Some(index))));
+            member_by_partition.extend(member.assignment.iter().map(|partition| (partition, Some(index))));
         }
 
-        let ends = list(admin, partitions.keys().copied(), LATEST).await?;
+        let ends = list(admin, member_by_partition.keys().copied(), LATEST).await?;
         let range = |(name, committed): (&TopicPartition, &CommittedOffset)| {
             Some((name.clone(), committed.offset, *ends.get(name)?))
         };
@@ -212,7 +212,7 @@ impl Groups {
             "host",
             "client_id",
         ]);
-        for (partition, member) in partitions {
+        for (partition, member) in member_by_partition {
             let current = committed.get(partition).map(|committed| committed.offset);
             let end = ends.get(partition).copied();
             let member = member.map(|index| &group.members[index]);
@@ -320,8 +320,8 @@ impl Groups {
             Some(group) => admin.offsets_of(&group).await?.committed,
             None => admin.group_offsets(&reset.group, Some(&partitions)).await?,
         };
-        let first = list(admin, &partitions, EARLIEST).await?;
-        let last = list(admin, &partitions, LATEST).await?;
+        let earliest = list(admin, &partitions, EARLIEST).await?;
+        let latest = list(admin, &partitions, LATEST).await?;
         let at_time = match target {
             Target::Time(timestamp) => list(admin, &partitions, timestamp).await?,
             Target::At(_) => HashMap::new(),
@@ -330,18 +330,19 @@ impl Groups {
         let mut table = Table::new(&["group", "topic", "partition", "current_offset", "new_offset"]);
         let mut new_offsets = HashMap::new();
         for partition in &partitions {
+            // ListOffsets returns -1 if it finds no offset, for example for a time after the last record.
             let offset_in =
                 |offsets: &HashMap<_, Offset>| offsets.get(partition).copied().filter(|offset| *offset >= 0);
-            let first = offset_in(&first).unwrap_or(0);
-            let last = offset_in(&last).unwrap_or(0);
+            let earliest = offset_in(&earliest).unwrap_or(0);
+            let latest = offset_in(&latest).unwrap_or(0);
             let new_offset = match target {
-                Target::Time(_) => offset_in(&at_time).unwrap_or(last),
-                Target::At(offset) => offset.clamp(first, last),
+                Target::Time(_) => offset_in(&at_time).unwrap_or(latest),
+                Target::At(offset) => offset.clamp(earliest, latest),
             };
             if let Target::At(offset) = target
                 && offset != new_offset
             {
-                eprintln!("strandline: {partition} has offsets {first} to {last}: {offset} becomes {new_offset}");
+                eprintln!("strandline: {partition} has offsets {earliest} to {latest}: {offset} becomes {new_offset}");
             }
 
             let current = committed.get(partition).map(|committed| committed.offset);

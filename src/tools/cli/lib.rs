@@ -153,7 +153,7 @@ enum Failure {
     /// The error messages are already printed.
     Reported,
     /// The reader of stdout has exited, as `head` does. This is not an error.
-    Unread,
+    StdoutClosed,
     /// The exit code of another program that was run.
     Code(i32),
 }
@@ -202,6 +202,7 @@ fn open_data_dir(dir: &Path) -> Result<ReadOnlyDataDir, String> {
     })
 }
 
+/// Runs a command line, and returns the exit code. `python` provides the commands that need the Python package.
 fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     let cli = match aliases::parse(args) {
         Ok(cli) => cli,
@@ -244,7 +245,7 @@ fn parse_and_run(args: Vec<OsString>, python: Option<PythonCommands>) -> i32 {
     };
 
     match result {
-        Ok(()) | Err(Failure::Unread) => 0,
+        Ok(()) | Err(Failure::StdoutClosed) => 0,
         Err(Failure::Reported) => 1,
         Err(Failure::Code(code)) => code,
         Err(Failure::Message(message)) => {

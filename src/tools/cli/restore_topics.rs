@@ -99,9 +99,11 @@ fn keep_retention(new: &mut NewTopic, topic: &RemoteStorageTopic, defaults: &BTr
     let mut notes = Vec::new();
     for name in [key::RETENTION_MS.name(), key::RETENTION_BYTES.name()] {
         let stored_limit = topic.info.retention.get(name).copied();
+        // A negative limit means unlimited retention, which is the only safe choice if the original is unknown.
         let limit = stored_limit.unwrap_or(-1);
-        let is_kept = defaults.get(name).is_some_and(|default| *default < 0 || (0..=*default).contains(&limit));
-        if is_kept || new.configs.contains_key(name) {
+        let default_retains_enough =
+            defaults.get(name).is_some_and(|default| *default < 0 || (0..=*default).contains(&limit));
+        if default_retains_enough || new.configs.contains_key(name) {
             continue;
         }
 
@@ -167,11 +169,11 @@ impl Restore {
         }
 
         let mut table = Table::new(&["topic", "partition", "start", "end", "newest", "bytes"]);
-        let mut restored = HashMap::new();
+        let mut end_queries = HashMap::new();
         let result = report_results(admin.create_topics(&topics).await?, |name, _| {
             notes.get(&name).into_iter().flatten().for_each(|note| eprintln!("strandline: {note}"));
             let indexes = stored_topics.get(&name).into_iter().flat_map(|topic| topic.partitions.keys());
-            restored.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
+            end_queries.extend(indexes.map(|index| (TopicPartition::new(name.as_str(), *index), LATEST)));
             for (partition, state) in stored_topics.get(&name).into_iter().flat_map(|topic| &topic.partitions) {
                 let newest = state.segments.iter().map(|segment| segment.max_timestamp).max();
                 let newest = if json { json!(newest) } else { json!(newest.map(datetime::show)) };
@@ -182,7 +184,7 @@ impl Restore {
         });
 
         table.write_rows(output, json)?;
-        if !restored.is_empty() {
+        if !end_queries.is_empty() {
             eprintln!(
                 "strandline: the store has no later records, no group offsets, no ACLs and no schemas: if values \
                  have schema ids, first restore a snapshot of the _schemas topic, or new schemas will reuse those ids"
@@ -190,20 +192,20 @@ impl Restore {
         }
 
         // Wait for the leaders: each responds only after recording in the store that it uses the segments.
-        admin.list_offsets(&restored).await?;
+        admin.list_offsets(&end_queries).await?;
         result
     }
 
     fn new_topic(&self, name: &str, topic: &RemoteStorageTopic) -> NewTopic {
         let info = topic.info.clone();
-        let last = topic.partitions.keys().max().map_or(0, |last| last + 1);
+        let stored_count = topic.partitions.keys().max().map_or(0, |last| last + 1);
         let mut configs = info.configs;
         configs.insert(key::REMOTE_LOG_RESTORE_FROM.name().to_owned(), origin_in_store(name, topic).to_string());
         configs.insert(key::REMOTE_STORAGE_ENABLE.name().to_owned(), "true".to_owned());
 
         NewTopic {
             name: name.to_owned(),
-            partitions: Some(info.partitions.max(last)),
+            partitions: Some(info.partitions.max(stored_count)),
             replication_factor: self
                 .replication_factor
                 .or(i16::try_from(info.replicas).ok().filter(|count| *count > 0)),

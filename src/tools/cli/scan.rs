@@ -171,9 +171,11 @@ impl ScanTopic {
             (None, None) => None,
         };
 
+        // There are three sources: a data directory, the segments in an object store, or a running cluster.
         if let Some(opened) = opened {
+            // Without a cluster, the filter is `Ok`, so every expired time range gets a warning.
             let schemas = self.schemas(|form| scan_data_dir(&opened, form))?;
-            return connect::run_outside(|connector| {
+            return connect::run_blocking_command(|connector| {
                 self.write(
                     self.open_topic_in_dir(&opened, &connector)?,
                     options,
@@ -185,7 +187,7 @@ impl ScanTopic {
         }
 
         if let Some(url) = url {
-            return connect::run_outside(|connector| {
+            return connect::run_blocking_command(|connector| {
                 let schemas = self.schemas(|form| match form {
                     ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
                     _ => Err(Failure::Message(
@@ -215,14 +217,15 @@ impl ScanTopic {
         }
 
         let values = self.connect.values(ConfigScope::Admin, &[])?;
-        connect::run_outside(|connector| {
+        connect::run_blocking_command(|connector| {
             let admin = Admin::new(connector.clone(), &values)?;
             let source = Arc::new(KafkaFetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
-            let unexplained =
+            let drop_old_expiries =
                 |expired| connector.runtime.block_on(without_old_expiries(expired, &admin, connector.clock.now()));
-            let result = schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &unexplained));
+            let result =
+                schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &drop_old_expiries));
 
             admin.close();
             result
@@ -310,20 +313,22 @@ impl ScanTopic {
         })
     }
 
+    /// Scans `source` and prints its rows. `filter_expiries` selects which of the expired time ranges deserve a
+    /// warning.
     fn write(
         &self,
         source: SharedScanSource,
         options: ScanOptions,
         schemas: Schemas,
         catalog: &SchemaLookup,
-        unexplained: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
+        filter_expiries: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
     ) -> Result<(), Failure> {
         let scan_schema = options.scan_schema.clone();
         let start = options.start.clone();
         let end = options.end.clone();
         let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
 
-        for expired in unexplained(scan.expired_time_ranges(scan.initial_logs())?)? {
+        for expired in filter_expiries(scan.expired_time_ranges(scan.initial_logs())?)? {
             eprintln!("strandline: {expired}");
         }
         Self::warn_of_missing_rows(&scan, &start, &end);
@@ -354,6 +359,7 @@ impl ScanTopic {
             scan.auto_shape(scan_schema, [key == ReadFormat::Auto, value == ReadFormat::Auto], catalog, None)?;
 
         if self.format == Format::Table {
+            // A table is for people to read, so decode keys and values unless a format was requested.
             let is_default = [
                 self.key_format.is_none() && key == ReadFormat::BINARY,
                 self.value_format.is_none() && value == ReadFormat::BINARY,
@@ -382,15 +388,15 @@ impl ScanTopic {
 
     /// Prints a warning for each reason that `scan` may not return every row from `start` to `end`.
     fn warn_of_missing_rows(scan: &TopicScan, start: &ScanBound, end: &ScanBound) {
-        let first = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
-        if matches!(*start, ScanBound::Offset(offset) if offset < first) && start != end {
-            eprintln!("strandline: rows are missing: records before offset {first} were deleted");
+        let log_start = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
+        if matches!(*start, ScanBound::Offset(offset) if offset < log_start) && start != end {
+            eprintln!("strandline: rows are missing: records before offset {log_start} were deleted");
         }
 
         if let ScanBound::Offset(end) = *end {
-            let last = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
-            if last < end {
-                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {last}");
+            let log_end = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
+            if log_end < end {
+                eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {log_end}");
             }
         }
 

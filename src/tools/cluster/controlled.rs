@@ -53,12 +53,14 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
         network,
         settings,
         disk: DiskFaults::default(),
-        stage: Stage::Begun,
+        stage: Stage::Unbound,
         unexpected_exit: None,
         target,
     };
 
     tokio::pin!(terminated);
+    // After a signal, the broker hands its partitions over to other brokers. `Stop` is sent when the whole cluster
+    // stops, so no broker could take them.
     let (request, hand_over) = loop {
         tokio::select! {
             () = &mut terminated => break (None, true),
@@ -73,9 +75,9 @@ pub async fn serve_for_parent(terminated: impl Future<Output = ()>) -> Result<()
     };
 
     let stopped = match child.stage {
-        Stage::Runs(running, _) if hand_over => running.stop().await,
-        Stage::Runs(running, _) => running.stop_with_all().await,
-        Stage::Begun | Stage::Bound(_) => Ok(()),
+        Stage::Running(running, _) if hand_over => running.stop().await,
+        Stage::Running(running, _) => running.stop_with_all().await,
+        Stage::Unbound | Stage::Bound(_) => Ok(()),
     };
     let stopped = stopped.map_err(StartError::Open);
     if let Some(id) = request {
@@ -102,8 +104,10 @@ fn read_commands(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running
 
     while let Some(request) = next_request() {
         match (&request.message, running.lock().clone()) {
+            // The partitions stay locked until `Unlock`, so that the parent can capture all brokers at the same point
+            // in time. Other commands are forwarded in the meantime.
             (ToChild::Lock, Some(target)) => {
-                let (cut, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
+                let (snapshot, unlock) = BrokerSnapshot::capture(target.broker.replicas(), || {
                     // If this fails, the parent has exited, and the next read hits EOF.
                     let _ = reply(request.id, FromChild::Did(BrokerReply::Done));
                     loop {
@@ -114,9 +118,10 @@ fn read_commands(requests: &mpsc::UnboundedSender<ProcessLine<ToChild>>, running
                         }
                     }
                 });
-                *target.cut.lock() = Some(cut);
+                *target.captured_snapshot.lock() = Some(snapshot);
                 let _ = unlock.map(|id| reply(id, FromChild::Did(BrokerReply::Done)));
             }
+            // The broker has not started, or nothing is locked.
             (ToChild::Lock | ToChild::Unlock, _) => {
                 let _ = reply(request.id, FromChild::Did(BrokerReply::Done));
             }
@@ -149,9 +154,9 @@ async fn wait_for_unexpected_exit(death: &mut Option<UnexpectedExit>) -> String 
 }
 
 enum Stage {
-    Begun,
+    Unbound,
     Bound(Box<BoundBroker>),
-    Runs(RunningBroker, CommandTarget),
+    Running(RunningBroker, CommandTarget),
 }
 
 struct Controlled {
@@ -177,7 +182,7 @@ impl Controlled {
                 self.disk.set(disk);
                 self.bind().await.map(|bound| FromChild::Bound(Box::new(bound)))
             }
-            ToChild::Start(birth) => self.start(birth).await.map(FromChild::Started),
+            ToChild::Start(startup_info) => self.start(startup_info).await.map(FromChild::Started),
             ToChild::Do(command) => {
                 return Ok(self.start_command(request.id, command)?);
             }
@@ -185,6 +190,7 @@ impl Controlled {
             ToChild::Stop | ToChild::Lock | ToChild::Unlock => return Ok(()),
         };
 
+        // Reply first, because returning an error ends this process.
         reply(request.id, result.as_ref().map_or_else(StartError::to_response, Clone::clone))?;
         result?;
         Ok(())
@@ -200,29 +206,32 @@ impl Controlled {
         Ok(bound)
     }
 
-    async fn start(&mut self, birth: StartupInfo) -> Result<String, StartError> {
-        let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Begun) else {
+    /// Starts the bound broker, and returns its bootstrap servers.
+    async fn start(&mut self, startup_info: StartupInfo) -> Result<String, StartError> {
+        let Stage::Bound(broker) = std::mem::replace(&mut self.stage, Stage::Unbound) else {
             return Err(StartError::Listeners("it has no open port, or is already running".to_owned()));
         };
 
-        birth.ports.iter().for_each(|(port, id)| self.network.register_port(*port, *id));
-        self.network.set(&birth.links);
+        // Apply the injected network faults first, so that they affect the first connections.
+        startup_info.ports.iter().for_each(|(port, id)| self.network.register_port(*port, *id));
+        self.network.set(&startup_info.links);
 
-        let running = broker.start(birth.voters()).await?;
+        let running = broker.start(startup_info.voters()).await?;
         let bootstrap = running.bootstrap_servers();
         self.unexpected_exit = Some(Box::pin(running.wait_for_unexpected_exit()));
 
         let network = self.network.clone();
         let disk = self.disk.clone();
-        let target = CommandTarget { broker: running.broker().clone(), network, disk, cut: Arc::default() };
+        let target =
+            CommandTarget { broker: running.broker().clone(), network, disk, captured_snapshot: Arc::default() };
         *self.target.lock() = Some(target.clone());
-        self.stage = Stage::Runs(running, target);
+        self.stage = Stage::Running(running, target);
         Ok(bootstrap)
     }
 
     /// Starts a command immediately. If it does not complete on the first poll, a background task sends the response.
     fn start_command(&self, id: u64, command: BrokerCommand) -> io::Result<()> {
-        let Stage::Runs(_, target) = &self.stage else {
+        let Stage::Running(_, target) = &self.stage else {
             return reply(id, StartError::Listeners("it is not running yet".to_owned()).to_response());
         };
 

@@ -66,7 +66,9 @@ impl BrokerSettings {
                     self.first_topics =
                         value.split(separator.map_or(",", String::as_str)).filter_map(parse_topic).collect();
                 }
+                // The separator is read together with `create.topics`, above.
                 ("create.topics.separator", _) => {}
+                // As in Kafka's Docker image, these variables name files in the secrets directory.
                 (_, Some((store, "filename"))) => self.set(&format!("{store}.location"), &secret.to_string_lossy()),
                 (_, Some((store, "credentials"))) => {
                     let contents = self.read(&secret)?;
@@ -107,9 +109,9 @@ impl BrokerSettings {
         let has_servers = listener::bootstrap_servers(&values).is_ok_and(|servers| !servers.is_empty())
             && listener::names_itself_alone(&values) == Ok(None);
         // A sole voter cannot know whether brokers will join it, but a controller-only node always needs some.
-        let has_others = has_voters || has_servers || !listener::has_role(&values, "broker");
+        let has_other_nodes = has_voters || has_servers || !listener::has_role(&values, "broker");
 
-        if self.cluster_id.is_none() && has_others && !has_started_before(&values, &*self.file_system) {
+        if self.cluster_id.is_none() && has_other_nodes && !has_started_before(&values, &*self.file_system) {
             self.cluster_id = Some(DEFAULT_CLUSTER_ID.to_owned());
         }
 
@@ -188,6 +190,7 @@ fn unescape_property(value: String) -> String {
 fn parse_topic(text: &str) -> Option<CreateTopic> {
     let mut parts = text.trim().splitn(4, ':').map(Some).chain(std::iter::repeat(None));
     let name = parts.next()?.filter(|name| !name.is_empty())?.to_owned();
+    // As in CreateTopics, -1 selects the broker's default.
     let partitions = parts.next()?.map_or(Ok(-1), str::parse);
     let factor = parts.next()?.map_or(Ok(-1), str::parse);
     let (Ok(partitions), Ok(replication_factor)) = (partitions, factor) else {

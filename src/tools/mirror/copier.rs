@@ -19,7 +19,7 @@ use strandline_protocol::messages::fetch::PartitionData;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
 
 use super::partition_copy::{Append, Leader, PartitionCopy};
-use super::requests::{self, Answers, PARTITION_BYTES, Ticket};
+use super::requests::{self, PARTITION_BYTES, PartitionResponses, Ticket};
 use super::run::{Progress, Run};
 use super::{CALL_TIMEOUT, SCHEMAS};
 
@@ -77,6 +77,7 @@ impl Run {
         let is_dry = mode == CopyMode::DryRun;
         Box::pin(async move {
             let mut in_flight: FuturesUnordered<BoxFuture<'_, Slot>> = FuturesUnordered::new();
+            // A slot is a kind of request to one broker or cluster. Each slot has at most one request in flight.
             let mut busy = HashSet::new();
             let mut rotation = 0usize;
 
@@ -104,7 +105,7 @@ impl Run {
                     tickets.rotate_left(first);
 
                     let is_new = |ticket: &Ticket| {
-                        self.progress.lock().copy_for(ticket).is_some_and(|state| state.source.is_none())
+                        self.progress.lock().copy_for(ticket).is_some_and(|state| state.source_ends.is_none())
                     };
                     let is_short_wait = due.short_wait_leaders.contains(&leader) || tickets.iter().any(is_new);
                     let max_wait = if is_short_wait { SHORT_WAIT } else { MAX_WAIT };
@@ -122,6 +123,8 @@ impl Run {
         })
     }
 
+    /// Collects the requests that are due, grouped by leader. Each partition in a request gets a `Ticket`, which
+    /// records the state that it was sent in, so that a stale response can be ignored.
     fn due_requests(&self, busy: &HashSet<Slot>, is_dry: bool) -> Due {
         let source = self.mirror.source.network().view();
         let target = self.mirror.target.network().view();
@@ -139,7 +142,8 @@ impl Run {
         let schemas =
             progress.partition_copies.get(&TopicPartition::new(SCHEMAS, 0)).filter(|copy| copy.failure.is_none());
         progress.has_copied_schemas |= is_dry
-            || schemas.is_none_or(|state| state.source.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
+            || schemas
+                .is_none_or(|state| state.source_ends.is_some_and(|ends| state.has_reached(ends.last_stable_offset)));
 
         let failed_topics: BTreeSet<String> = progress.failures().map(|(topic, _)| topic.to_owned()).collect();
         let ready_copies = progress
@@ -173,7 +177,7 @@ impl Run {
                 continue;
             };
             // Skip a topic that was recreated on the source. The topic survey reports it.
-            if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source.is_some() {
+            if source.topic_id(&id.topic) != copy.spec.source_id || is_dry && copy.source_ends.is_some() {
                 continue;
             }
 
@@ -188,6 +192,8 @@ impl Run {
                     epochs.push(epoch);
                     due.short_wait_leaders.insert(source_leader.0);
                 }
+                // This partition cannot join the leader's next fetch, so keep that fetch short, or it would delay the
+                // partition once it is ready.
                 None if !may_fetch => drop(due.short_wait_leaders.insert(source_leader.0)),
                 None if busy.contains(&Slot::Fetch(source_leader.0)) => {}
                 None => due.fetches.entry(source_leader.0).or_default().push(ticket(
@@ -220,7 +226,7 @@ impl Run {
         &self,
         side: Side,
         tickets: &[Ticket],
-        responses: Answers<T>,
+        responses: PartitionResponses<T>,
         mut handle: impl FnMut(&mut PartitionCopy, &Ticket, T) -> Result<(), ErrorCode>,
     ) {
         let now = self.mirror.clock().monotonic();
@@ -247,6 +253,7 @@ impl Run {
                 let (user, operation) = if side == Side::Source { ("source", "Read") } else { ("target", "Write") };
                 copy.failure = Some(format!("the {user}'s user needs {operation} on topic {:?}", ticket.id.topic));
             }
+            // The append may or may not have been applied, so query the target's end offset again.
             if side == Side::Target {
                 copy.restart();
             }
@@ -283,6 +290,7 @@ impl Run {
         }
     }
 
+    /// Sends appends to a target leader, and applies each partition's response.
     async fn append(&self, leader: NodeId, tickets: Vec<Ticket>, appends: Vec<Append>) {
         let counts: BTreeMap<_, _> =
             tickets.iter().zip(&appends).map(|(ticket, append)| (&ticket.id, append.records)).collect();
@@ -304,6 +312,7 @@ impl Run {
                     copy.on_appended(start, end);
                     copied += counts.get(&ticket.id).copied().unwrap_or(0);
                 }
+                // The target does not end at the expected offset. This is also the response to an end offset query.
                 ErrorCode::OFFSET_OUT_OF_RANGE => copy.continue_at(start, end, response.mirror_epoch, now),
                 // A policy violation means that the mirror topic was stopped, which the topic survey detects.
                 code @ (ErrorCode::POLICY_VIOLATION | ErrorCode::TOPIC_AUTHORIZATION_FAILED) => return Err(code),
@@ -334,6 +343,8 @@ impl Run {
         });
     }
 
+    /// Fetches from a source leader, and buffers the records. Then looks up where to continue for each partition that
+    /// is out of range, or stalled at a gap that compaction left.
     async fn fetch(&self, leader: NodeId, tickets: Vec<Ticket>, max_wait: Duration) {
         let source = self.mirror.source.network();
         let clock = self.mirror.clock();
@@ -350,7 +361,7 @@ impl Run {
         self.handle_responses(Side::Source, &tickets, responses, |copy, ticket, data| {
             match data.error_code {
                 ErrorCode::NONE => {
-                    let is_compacted = copy.spec.tombstones_ms.is_some();
+                    let is_compacted = copy.spec.delete_retention_ms.is_some();
                     if is_response_empty && is_compacted && ticket.offset < data.last_stable_offset {
                         at_gap.push(ticket.clone());
                     }
@@ -380,6 +391,7 @@ impl Run {
             let ranges = requests::ranges(source, &out_of_range).await;
             self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, (start, end)| {
                 copy.out_of_range(&ticket.id, start, end, clock.now());
+                // If the position has not changed, back off before fetching it again.
                 if copy.fetch_offset() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });
         }

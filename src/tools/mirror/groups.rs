@@ -70,6 +70,7 @@ async fn concurrently<T>(requests: Vec<impl Future<Output = ClientResult<T>>>) -
 /// Returns the offsets to commit on the target. `latest` and `earlier` are the source's offsets in this round and the
 /// previous one, and `current` are the target's.
 fn changes(latest: &Offsets, earlier: Option<&Offsets>, current: &Offsets) -> Offsets {
+    // An offset moves backward on the target only if it did so on the source, as after an offset reset.
     let needs_commit = |(id, offset): &(&TopicPartition, &CommittedOffset)| {
         let has_gone_back =
             earlier.and_then(|earlier| earlier.get(id)).is_some_and(|previous| previous.offset > offset.offset);
@@ -128,6 +129,8 @@ impl Run {
 
         // Survey after reading the groups, because a newly created topic or partition may contain their output.
         self.survey().await?;
+        // The marks are the source's end offsets. Commit group offsets only after the records up to the marks are
+        // copied, so that no group is ahead of the target's log.
         let marks = self.mirror.source_offsets(&self.partitions(), LATEST, Isolation::ReadUncommitted).await?;
         self.wait_until_copied(&marks).await;
 
@@ -223,6 +226,7 @@ impl Run {
 
     /// Returns a partition that has not reached its mark, and the offset of the open transaction that blocks it, if
     /// any.
+    /// A mark is the source's end offset at the start of the round.
     fn first_behind<'a>(
         &self,
         marks: &'a HashMap<TopicPartition, Offset>,
@@ -237,11 +241,12 @@ impl Run {
                 Some(copy) if copy.has_reached(*mark) => None,
                 Some(copy) => Some((
                     id,
-                    copy.source.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
+                    copy.source_ends.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
                 )),
             }
         });
 
+        // Prefer a partition that a transaction blocks, because that explains the wait.
         behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
     }
 
@@ -252,8 +257,10 @@ impl Run {
             let states = self.status().topics;
             let progress = self.progress.lock();
             let partition_copies = progress.partition_copies.iter().filter(|(id, copy)| {
-                let is_old =
-                    copy.spec.tombstones_ms.is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
+                let is_old = copy
+                    .spec
+                    .delete_retention_ms
+                    .is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
                 is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);

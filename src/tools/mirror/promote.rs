@@ -47,6 +47,7 @@ impl Mirror {
 
             let mut groups = Groups::new();
             let problems = Mutex::new(Ok(()));
+            // Copying and surveying never complete. They run until the source is quiet or the timeout expires.
             let ends = tokio::select! {
                 never = run.copy(CopyMode::Append) => match never {},
                 never = run.keep_surveying() => match never {},
@@ -68,6 +69,7 @@ impl Mirror {
             writable::stop(&self.target, &promoted).await?;
             writable::until_writable(&self.target, &promoted).await?;
 
+            // The source still accepts writes, so check whether any arrived after the last round.
             let ids: Vec<_> = ends.keys().filter(|id| promoted.contains(&id.topic)).cloned().collect();
             let current_ends =
                 self.source_offsets(&ids, LATEST, Isolation::ReadUncommitted).await.map_err(|error| {
@@ -128,11 +130,11 @@ impl Run {
     ) -> Result<Ends, MirrorError> {
         let clock = self.mirror.clock();
 
-        // `moved` records when each topic's end offsets were last seen to change.
+        // `last_change_at` records when each topic's end offsets were last seen to change.
         let mut known_ends = Ends::new();
-        let mut moved = BTreeMap::new();
+        let mut last_change_at = BTreeMap::new();
         let started_at = clock.monotonic();
-        let mut has_round = false;
+        let mut has_completed_round = false;
 
         loop {
             self.check_failures()?;
@@ -141,22 +143,23 @@ impl Run {
             let readiness = ends.and_then(|ends| {
                 let changed =
                     ends.iter().filter(|(id, end)| !known_ends.is_empty() && known_ends.get(*id) != Some(*end));
-                moved.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
-                moved.retain(|_, at| now < *at + QUIET_PERIOD);
+                last_change_at.extend(changed.map(|(id, _)| (id.topic.clone(), now)));
+                last_change_at.retain(|_, at| now < *at + QUIET_PERIOD);
                 known_ends = ends;
-                fail_with(self.promotion_blockers(&known_ends, &moved))
+                fail_with(self.promotion_blockers(&known_ends, &last_change_at))
             });
 
             let is_quiet = readiness.is_ok() && now >= started_at + QUIET_PERIOD;
             *problems.lock() = readiness;
-            if is_quiet && has_round {
+            // The end offsets are checked once more after the round, because records may have arrived during it.
+            if is_quiet && has_completed_round {
                 return Ok(known_ends);
             }
 
-            has_round = false;
+            has_completed_round = false;
             if is_quiet {
                 let round = self.sync_round(groups).await;
-                has_round = round.is_ok();
+                has_completed_round = round.is_ok();
                 *problems.lock() = round;
             } else {
                 clock.sleep(END_POLL_INTERVAL).await;
@@ -176,9 +179,13 @@ impl Run {
         status.check()
     }
 
-    /// Returns the reason that each blocked topic cannot be promoted yet. `moved` lists the topics whose end offsets
-    /// changed recently.
-    fn promotion_blockers(&self, ends: &Ends, moved: &BTreeMap<String, Duration>) -> BTreeMap<String, String> {
+    /// Returns the reason that each blocked topic cannot be promoted yet. `recently_changed` lists the topics whose end
+    /// offsets changed recently.
+    fn promotion_blockers(
+        &self,
+        ends: &Ends,
+        recently_changed: &BTreeMap<String, Duration>,
+    ) -> BTreeMap<String, String> {
         let states = self.status().topics;
         let progress = self.progress.lock();
 
@@ -186,6 +193,7 @@ impl Run {
         for (name, (state, _)) in &states {
             let mut lag = None;
             let mut open_transaction = None;
+            // The map is sorted by topic, so this range starts with the topic's partitions.
             for (id, copy) in progress.partition_copies.range(Arc::new(TopicPartition::new(name.as_str(), 0))..) {
                 if id.topic != *name {
                     break;
@@ -193,7 +201,9 @@ impl Run {
                 let Some(end) = ends.get(&**id) else { break };
                 if !copy.has_reached(*end) {
                     *lag.get_or_insert(0) += (end - copy.copied_to.unwrap_or(0)).max(0);
-                    let blocked = copy.source.filter(|source| {
+                    // Only committed records are copied, so an open transaction stops the copy at the last stable
+                    // offset.
+                    let blocked = copy.source_ends.filter(|source| {
                         source.last_stable_offset < source.high_watermark && copy.has_reached(source.last_stable_offset)
                     });
                     open_transaction =
@@ -202,7 +212,7 @@ impl Run {
             }
 
             let problem = match (open_transaction, lag) {
-                _ if moved.contains_key(name) => "is still receiving writes on the source".to_owned(),
+                _ if recently_changed.contains_key(name) => "is still receiving writes on the source".to_owned(),
                 (Some((offset, index)), _) => {
                     format!("has an open transaction at offset {offset} of partition {index}")
                 }

@@ -63,10 +63,12 @@ impl Progress {
         self.survey_count += 1;
         self.partition_copies.retain(|id, copy| match topics.get(&id.topic) {
             Some(Surveyed { spec: Some(spec), .. }) => {
+                // A different topic id means that the topic was recreated, so the copy's position is invalid.
                 let is_same = (spec.source_id, spec.target_id) == (copy.spec.source_id, copy.spec.target_id);
                 copy.spec = *spec;
                 is_same
             }
+            // A topic that gains partitions is briefly pending, and its existing partitions keep their copies.
             topic => topic.is_some_and(|topic| topic.state == State::Pending),
         });
 
@@ -124,6 +126,7 @@ impl Mirror {
         })
     }
 
+    /// Connects to both clusters and compares their topics, making only the changes that `changes` allows.
     pub(super) async fn begin_with(self: &Arc<Self>, changes: Changes) -> Result<Run, MirrorError> {
         self.target.network().any_connection().await.map_err(MirrorError::Target)?;
         self.source.network().any_connection().await.map_err(MirrorError::Source)?;
@@ -143,6 +146,7 @@ impl Mirror {
         run.progress.lock().apply_survey(topics);
 
         if changes > Changes::None {
+            // Topics that were just created stay pending until the next survey.
             run.survey().await?;
         }
         Ok(run)
@@ -174,6 +178,7 @@ impl Mirror {
             }
 
             let mut status = run.status();
+            // A pending topic's lag is estimated from the source's offsets alone.
             let is_pending = |id: &TopicPartition| matches!(status.topics.get(&id.topic), Some((State::Pending, _)));
             let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
             let starts = self.source_offsets(&pending, EARLIEST, Isolation::ReadUncommitted).await?;
@@ -232,7 +237,7 @@ impl Run {
     fn check_name_conflicts(&self) -> Result<(), MirrorError> {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
-        if is_idle && !self.topics_failed_by(Cause::Taken).is_empty() { status.check() } else { Ok(()) }
+        if is_idle && !self.topics_failed_by(Cause::NameConflict).is_empty() { status.check() } else { Ok(()) }
     }
 
     /// Returns whether the target rejected a topic's history configs in the last survey.
@@ -284,6 +289,7 @@ impl Run {
         self.mirror.clock().sleep(SURVEY_INTERVAL / 4).await;
     }
 
+    /// Compares both clusters' topics periodically, and logs their failures, until the run has ended.
     async fn survey_until_stopped(&self) -> Result<(), MirrorError> {
         loop {
             if self.has_ended() {
@@ -296,6 +302,7 @@ impl Run {
                 self.warn_once(failure.to_owned());
             }
 
+            // A pending topic is not copied until the next survey, so survey sooner.
             let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
             self.mirror.clock().sleep(if is_pending { SURVEY_INTERVAL / 10 } else { SURVEY_INTERVAL }).await;
             if let Err(error) = self.survey().await {
@@ -320,7 +327,7 @@ impl Run {
                 // Apply failovers first, because that does not require the source, which may be gone.
                 let mut progress = self.progress.lock();
                 let mut topics = progress.topics.clone();
-                for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::Taken)) {
+                for (name, topic) in topics.iter_mut().filter(|(_, topic)| topic.cause != Some(Cause::NameConflict)) {
                     if let Some(state) = copies.ended_state(name) {
                         *topic = state.into();
                     }
@@ -351,7 +358,8 @@ impl Run {
         let progress = self.progress.lock();
 
         let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
-        let (id, _) = progress.partition_copies.iter().find(|(id, copy)| copy.source.is_none() && is_mirroring(id))?;
+        let (id, _) =
+            progress.partition_copies.iter().find(|(id, copy)| copy.source_ends.is_none() && is_mirroring(id))?;
         Some(id.clone())
     }
 

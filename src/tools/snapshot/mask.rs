@@ -68,6 +68,7 @@ impl Mask {
 
     /// Returns the batch with its records masked. On failure, returns the offending record's offset and the reason.
     pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, (Offset, String)> {
+        // Masking by field name would corrupt the registry's own records.
         if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
         }
@@ -123,6 +124,7 @@ struct Seen {
 }
 
 impl Names {
+    /// Replaces a record's selected JSON fields, key and headers with pseudonyms, and records which names matched.
     fn replace(&mut self, topic: &str, mut content: RecordKeyValueHeaders) -> Result<RecordKeyValueHeaders, String> {
         if !self.topics.contains_key(topic) {
             self.topics.insert(topic.to_owned(), Seen::default());
@@ -134,6 +136,7 @@ impl Names {
         let names = self.names.iter().map(String::as_str).enumerate();
         let fields: Vec<_> = names.filter(|(_, name)| *name != KEY && !name.starts_with(HEADER)).collect();
         let value = if fields.is_empty() { None } else { content.value.as_deref() };
+        // Sample the names that do occur, for the error message about a name that never matches.
         if seen.record_count <= SAMPLE_RECORDS {
             let headers = content.headers.iter().map(|(name, _)| format!("{HEADER}{}", String::from_utf8_lossy(name)));
             seen.sampled_names.extend(headers);
@@ -172,27 +175,30 @@ impl Names {
         Ok(content)
     }
 
+    /// Fails if a name to mask matched no record, because a misspelled name would leave data unmasked. Warns if it
+    /// matched in only some topics.
     fn check(&self) -> Result<(), String> {
         for (index, name) in self.names.iter().enumerate() {
             // Tombstones have no fields, so ignore topics that contain only tombstones.
-            let could_have = self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.value_count > 0);
-            let (having, lacking): (Vec<_>, Vec<_>) =
-                could_have.partition(|(_, seen)| seen.matched_names.contains(&index));
-            if lacking.is_empty() {
+            let candidate_topics =
+                self.topics.iter().filter(|(_, seen)| name.starts_with(HEADER) || seen.value_count > 0);
+            let (matched_topics, unmatched_topics): (Vec<_>, Vec<_>) =
+                candidate_topics.partition(|(_, seen)| seen.matched_names.contains(&index));
+            if unmatched_topics.is_empty() {
                 continue;
             }
 
-            if having.is_empty() {
-                let present = lacking.iter().flat_map(|(_, seen)| &seen.sampled_names).map(String::as_str);
-                let alike = present.filter(|other| other.starts_with(HEADER) == name.starts_with(HEADER));
-                let known = match alike.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ") {
+            if matched_topics.is_empty() {
+                let present = unmatched_topics.iter().flat_map(|(_, seen)| &seen.sampled_names).map(String::as_str);
+                let same_kind = present.filter(|other| other.starts_with(HEADER) == name.starts_with(HEADER));
+                let known = match same_kind.collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>().join(", ") {
                     none if none.is_empty() => "nothing of the kind".to_owned(),
                     names => names,
                 };
                 return Err(format!("mask names {name:?}, which no record has: they have {known}"));
             }
 
-            let topics: Vec<&str> = lacking.iter().map(|(topic, _)| topic.as_str()).collect();
+            let topics: Vec<&str> = unmatched_topics.iter().map(|(topic, _)| topic.as_str()).collect();
             tracing::warn!("mask names {name:?}, which no record of {} has", topics.join(", "));
         }
         Ok(())

@@ -19,15 +19,16 @@ const EC: [u8; 9] = [0x06, 0x07, 0x2A, 0x86, 0x48, 0xCE, 0x3D, 0x02, 0x01];
 
 /// Returns the content of the first value, which must have this tag, and the bytes after it.
 pub fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
-    let [first, short, rest @ ..] = der else { return None };
-    if *first != tag {
+    let [actual_tag, length_byte, rest @ ..] = der else { return None };
+    if *actual_tag != tag {
         return None;
     }
 
-    let (length, rest) = match short {
-        ..=0x7F => (usize::from(*short), rest),
+    // A length below 128 is stored directly. Otherwise, the low bits count the big-endian length bytes that follow.
+    let (length, rest) = match length_byte {
+        ..=0x7F => (usize::from(*length_byte), rest),
         0x81..=0x84 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(short & 0x7F))?;
+            let (digits, rest) = rest.split_at_checked(usize::from(length_byte & 0x7F))?;
             (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
         }
         _ => return None,
@@ -53,6 +54,7 @@ pub fn number(content: &[u8]) -> Option<u64> {
 pub fn dotted(id: &[u8]) -> String {
     let mut parts = Vec::new();
     let mut part: u64 = 0;
+    // Each arc is in base 128, with the high bit set on all bytes but its last.
     for byte in id {
         part = part << 7 | u64::from(byte & 0x7F);
         if *byte < 0x80 {
@@ -73,6 +75,7 @@ pub fn dotted(id: &[u8]) -> String {
 pub fn wrap(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     let content = content.concat();
     let mut der = vec![tag];
+    // A length below 128 is stored directly. A longer one is preceded by 0x80 plus its number of bytes.
     match u8::try_from(content.len()) {
         Ok(length @ ..=0x7F) => der.push(length),
         Ok(length) => der.extend([0x81, length]),

@@ -36,7 +36,7 @@ struct SaslSessionState {
     user: Option<AuthenticatedUser>,
     exchange: Option<(SaslMechanism, SaslServerExchange)>,
     /// Whether SASL messages arrive without request headers, as they do after SaslHandshake version 0.
-    is_bare: bool,
+    has_headerless_messages: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -100,7 +100,10 @@ pub enum SaslLoginProgress {
 impl SaslSession {
     /// Creates an unauthenticated session.
     pub fn new(logins: Arc<SaslSettings>) -> SaslSession {
-        SaslSession { logins, state: Mutex::new(SaslSessionState { user: None, exchange: None, is_bare: false }) }
+        SaslSession {
+            logins,
+            state: Mutex::new(SaslSessionState { user: None, exchange: None, has_headerless_messages: false }),
+        }
     }
 
     /// Returns the settings of the listener.
@@ -117,7 +120,8 @@ impl SaslSession {
     /// before authentication.
     pub fn classify_frame(&self, frame: &[u8], is_login_api: impl Fn(i16) -> bool, now: Duration) -> SaslFrameKind {
         let state = self.state.lock();
-        if state.is_bare && state.exchange.is_some() {
+        // After a version 0 handshake, SASL messages have no request header.
+        if state.has_headerless_messages && state.exchange.is_some() {
             return SaslFrameKind::Message;
         }
 
@@ -149,6 +153,7 @@ impl SaslSession {
         let mechanism = SaslMechanism::named(name).filter(|mechanism| self.logins.mechanisms.contains(mechanism));
         let mechanism = mechanism.ok_or(SaslHandshakeError::Unsupported)?;
 
+        // Reauthentication (KIP-368) is allowed only for a session that expires, and only at a limited rate.
         if let Some(current_user) = &state.user {
             if current_user.expires_at.is_none() || now < current_user.authenticated_at + MIN_REAUTH_INTERVAL {
                 return Err(SaslHandshakeError::AlreadyLoggedIn);
@@ -158,7 +163,7 @@ impl SaslSession {
             }
         }
 
-        state.is_bare = version == 0;
+        state.has_headerless_messages = version == 0;
         state.exchange = Some((mechanism, SaslServerExchange::new(mechanism)));
         Ok(())
     }

@@ -249,13 +249,13 @@ impl Cluster {
         let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
         let users = users.into_iter().flatten().map(|(user, password)| (user, Secret::new(password)));
         let protocols = protocols.iter().flatten().map(|name| access::protocol_named(name, SecurityProtocol::ALL));
-        let protection = ClusterSecurity {
+        let security = ClusterSecurity {
             has_tls: tls,
             users: users.collect(),
             protocols: protocols.collect::<PyResult<_>>()?,
             has_client_certificates: client_certificates,
         };
-        let access = ClusterAccess::configure_security(&mut settings, host, protection).map_err(errors::invalid)?;
+        let access = ClusterAccess::configure_security(&mut settings, host, security).map_err(errors::invalid)?;
         startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
 
         let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
@@ -277,6 +277,7 @@ impl Cluster {
             let store_dir = if data_dir.as_os_str().is_empty() { ".".as_ref() } else { data_dir.as_path() };
             settings = settings.with_store_in(&paths::resolve(store_dir)?);
         }
+        // Temporary data is deleted on close, so fsync would only cost time.
         if temporary.is_some() {
             settings = settings.without_sync();
         }
@@ -310,6 +311,7 @@ impl Cluster {
         }
 
         let cluster = Cluster::from_parts(brokers, source.clone());
+        // A warnings filter may turn the warning into an exception, which must not leave the brokers running.
         if let Some(Err(raised)) = durable_dirs.map(|dirs| startup::warn_of_expired(py, &source, dirs)) {
             cluster.close(py)?;
             return Err(raised);
@@ -582,6 +584,7 @@ impl Cluster {
         #[pyo3(from_py_with = arg::timeout)] timeout: f64,
     ) -> PyResult<NodeId> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
+        // This fails if the cluster is closed.
         self.source()?;
         let brokers = self.inner.get()?.brokers.clone();
         let not_in = not_in.unwrap_or_default();

@@ -35,6 +35,7 @@ pub(super) fn initial_settings(py: Python<'_>, isolation: &str, time: &ClusterTi
     if let ClusterTime::Manual(clock) = time {
         settings = settings.with_moved_clock(clock.clone());
     }
+    // Kafka's default would delay each new group's first records by three seconds.
     settings.set("group.initial.rebalance.delay.ms", "0");
     Ok(settings)
 }
@@ -48,9 +49,9 @@ pub(super) fn set_listeners(
     iceberg: bool,
 ) {
     let host = listen.rsplit_once(':').map_or(listen, |(host, _)| host);
-    let further: String =
+    let other_listeners: String =
         access.additional_protocols.iter().map(|protocol| format!(",{protocol}://{host}:0")).collect();
-    settings.set("listeners", &format!("{}://{listen}{further}", access.protocol));
+    settings.set("listeners", &format!("{}://{listen}{other_listeners}", access.protocol));
 
     if schema_registry {
         settings.set("schema.registry.listener", &format!("{}://{host}:0", access.protocol));

@@ -26,15 +26,16 @@ pub(super) async fn handle(
     let code = match context.component::<GroupCoordinator>().partition_of(&request.group_id).await {
         Err(code) => code,
         Ok(partition) => {
-            let join = AddTxnPartitionsRequest {
+            let add_request = AddTxnPartitionsRequest {
                 transactional_id: request.transactional_id.to_string(),
                 producer: ProducerIdAndEpoch { id: request.producer_id, epoch: request.producer_epoch },
                 partitions: BTreeSet::from([TopicPartition::new(OFFSETS.name, partition)]),
+                // The transaction version: clients that use version 2 (KIP-890) do not send this request.
                 version: 0,
             };
             let verify_only = false;
-            let joined = transactions.add_partitions(join, verify_only).await;
-            joined.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
+            let results = transactions.add_partitions(add_request, verify_only).await;
+            results.first().map_or(ErrorCode::UNKNOWN_SERVER_ERROR, |(_, code)| *code)
         }
     };
 

@@ -53,6 +53,7 @@ async fn describe(
     context: &RequestContext,
     group: DescribeShareGroupOffsetsRequestGroup,
 ) -> DescribeShareGroupOffsetsResponseGroup {
+    // A Strandline extension: the client asks a partition leader for record counts, not the coordinator for offsets.
     if group.is_for_leader {
         return count(context.component(), context, group);
     }
@@ -96,6 +97,7 @@ async fn describe(
         async move {
             let is_allowed = context.may(Operation::Describe, AuthorizerResource::topic(&topic_name));
             let topic_id = if is_allowed { id.unwrap_or_default() } else { Uuid::ZERO };
+            // The topic's partitions for which the group has share state. The others have no start offset.
             let with_state = states.initialized.get(&topic_id).map(|(_, partitions)| partitions);
 
             let partitions = partitions.into_iter().map(|partition| async move {
@@ -185,9 +187,10 @@ async fn progress(
     states: &ShareStatePersister,
     key: &SharePartitionKey,
 ) -> Result<(i64, i32, i64), ErrorCode> {
-    let summary = states.with_retries(5, || states.summary(key)).await?;
-    let end = groups.share_calls.offset_at(key.topic_id, key.partition, LATEST).await;
-    let log_start = groups.share_calls.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
+    let max_attempts = 5;
+    let summary = states.with_retries(max_attempts, || states.summary(key)).await?;
+    let end = groups.share_rpcs.offset_at(key.topic_id, key.partition, LATEST).await;
+    let log_start = groups.share_rpcs.offset_at(key.topic_id, key.partition, EARLIEST).await.unwrap_or(0);
 
     let lag = match end {
         // Deleted records are not marked done, but can never be delivered, so they do not count as lag.

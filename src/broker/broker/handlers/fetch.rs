@@ -72,10 +72,10 @@ use crate::tiered::RemoteFetch;
 /// The sender of the fetch.
 #[derive(Clone, Copy)]
 enum FetchRequester {
-    /// A consumer. `nearby` is whether it may read from a follower.
-    Consumer { nearby: bool },
-    /// A follower. `noted` is whether its position has already been recorded for this request.
-    Replica { node: NodeId, broker_epoch: i64, noted: bool },
+    /// A consumer.
+    Consumer { may_read_from_follower: bool },
+    /// A follower. `is_position_recorded` is whether its position has already been recorded for this request.
+    Replica { node: NodeId, broker_epoch: i64, is_position_recorded: bool },
 }
 
 pub(super) async fn handle(
@@ -89,37 +89,39 @@ pub(super) async fn handle(
 
     // Join the connection's read queue now, but await the lock only after the session update has woken the previous
     // fetch.
-    let mut turn = pin!(maybe_done(tokio::task::unconstrained(context.connection.fetch_lock.lock())));
-    poll_immediate(turn.as_mut()).await;
+    let mut read_lock = pin!(maybe_done(tokio::task::unconstrained(context.connection.fetch_lock.lock())));
+    poll_immediate(read_lock.as_mut()).await;
 
     let sessions: &FetchSessions = context.component();
     let config = context.connection.fetch_config.get(&partitions.node.values());
-    let by_id = context.version >= 13;
+    let uses_topic_ids = context.version >= 13;
     let (node, broker_epoch) = match context.version {
         15.. => (request.replica_state.replica_id, request.replica_state.replica_epoch),
         _ => (request.replica_id, -1),
     };
 
-    if node >= 0 {
+    let is_follower = node >= 0;
+    if is_follower {
         context.mark_as_follower();
     }
-    let is_denied = node >= 0 && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
-    if node >= 0 && !is_denied && metadata.read(|image| image.broker(node).is_some()) {
+    let is_follower_denied = is_follower && !context.authorize(Operation::ClusterAction, AuthorizerResource::CLUSTER);
+    // A follower's fetches show that it still accepts this broker as its leader.
+    if is_follower && !is_follower_denied && metadata.read(|image| image.broker(node).is_some()) {
         request.max_wait_ms = request.max_wait_ms.min(config.max_follower_wait_ms);
         stale_leader::note_follower(&partitions.node, node, config.follower_presence(request.max_wait_ms));
     }
 
-    if by_id
-        && node >= 0
-        && !is_denied
+    if uses_topic_ids
+        && is_follower
+        && !is_follower_denied
         && let Some(outcome) =
-            fetch_replica::handle(partitions, context, &request, config, node, broker_epoch, turn.as_mut()).await
+            fetch_replica::handle(partitions, context, &request, config, node, broker_epoch, read_lock.as_mut()).await
     {
         return outcome;
     }
 
-    let targets = fetch_targets(&request, by_id);
-    let forgotten = forgotten_partitions(&request, by_id);
+    let targets = fetch_targets(&request, uses_topic_ids);
+    let forgotten = forgotten_partitions(&request, uses_topic_ids);
     let next = sessions.next_context(request.session_id, request.session_epoch, targets, &forgotten, clock.monotonic());
     let fetch_context = match next {
         Ok(fetch_context) => fetch_context,
@@ -127,13 +129,15 @@ pub(super) async fn handle(
     };
 
     let read_committed = request.isolation_level == 1;
-    let found = find_readable(partitions, context, &fetch_context.targets, node, is_denied, read_committed).await;
+    let found =
+        find_readable(partitions, context, &fetch_context.targets, node, is_follower_denied, read_committed).await;
 
-    turn.as_mut().await;
-    let quota = if node < 0 { context.limit(CONSUMER_BYTE_RATE) } else { None };
+    read_lock.as_mut().await;
+    let quota = if is_follower { None } else { context.limit(CONSUMER_BYTE_RATE) };
     let requester = match node {
-        0.. => FetchRequester::Replica { node, broker_epoch, noted: false },
-        _ => FetchRequester::Consumer { nearby: context.version >= 11 },
+        0.. => FetchRequester::Replica { node, broker_epoch, is_position_recorded: false },
+        // Since version 11, a consumer may fetch from a follower (KIP-392).
+        _ => FetchRequester::Consumer { may_read_from_follower: context.version >= 11 },
     };
     // Cap the response at the quota's burst size.
     let burst = quota.as_ref().map_or(usize::MAX, ClientQuotaLimit::burst);
@@ -153,25 +157,26 @@ pub(super) async fn handle(
     ApiHandlerOutcome::Reply(charge_and_respond(context, fetch, quota))
 }
 
-/// Finds the partition of each target, and fails those that the sender may not read. `node` is negative for a consumer,
-/// and `is_denied` is whether a follower lacks ClusterAction.
+/// Finds the partition of each target, and fails those that the sender may not read. `replica_id` is negative for a
+/// consumer, and `is_denied` is whether a follower lacks ClusterAction.
 async fn find_readable(
     partitions: &LocalPartitions,
     context: &RequestContext,
     targets: &[PartitionFetchTarget],
-    node: NodeId,
+    replica_id: NodeId,
     is_denied: bool,
     read_committed: bool,
 ) -> Vec<Result<Arc<Partition>, ErrorCode>> {
     let mut found = find_all(partitions, targets).await;
     if !context.allows_all() {
         for (target, found) in targets.iter().zip(&mut found) {
-            if is_denied || (node < 0 && !may_read(&partitions.metadata, context, &target.topic)) {
+            if is_denied || (replica_id < 0 && !may_read(&partitions.metadata, context, &target.topic)) {
                 *found = Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
         }
     }
-    if node < 0 && !partitions.node.has_lease() {
+    // Without a lease from the controller, this broker may have been replaced as the leader.
+    if replica_id < 0 && !partitions.node.has_lease() {
         reject_stale_reads(context, targets, &mut found, read_committed);
     }
     found
@@ -185,6 +190,7 @@ async fn wait_for_records(
     fetch: &mut ConsumerFetch<'_>,
 ) {
     if !fetch.fetch_context.targets.is_empty() {
+        // The response is sent early if a FindCoordinator request is queued behind this fetch on the same connection.
         // With a larger `min_bytes`, an early response could contain less data than the consumer asked to wait for.
         let may_yield = request.min_bytes <= 1;
         let long_poll =
@@ -344,6 +350,7 @@ impl DelayedFetch for ConsumerFetch<'_> {
         self.reread_partitions();
     }
 
+    /// Reads again after a wakeup. A consumer's earlier result can be reused if the partition's version is unchanged.
     fn reread_partitions(&mut self) {
         let previous = std::mem::take(&mut self.results.partitions);
         let partitions = self.partitions.iter().zip(&mut self.commit_versions);
@@ -371,8 +378,8 @@ impl DelayedFetch for ConsumerFetch<'_> {
         self.waiter.woken().await;
     }
 
-    fn is_overtaken(&self) -> bool {
-        self.read_params.sessions.is_overtaken(self.fetch_context, &self.waiter)
+    fn is_superseded(&self) -> bool {
+        self.read_params.sessions.is_superseded(self.fetch_context, &self.waiter)
     }
 }
 
@@ -425,13 +432,13 @@ impl FetchReadParams<'_> {
     /// Marks the follower's position as recorded. The position is recorded once per request, with the request's arrival
     /// time.
     fn mark_position_recorded(&mut self) {
-        if let FetchRequester::Replica { noted, .. } = &mut self.requester {
-            *noted = true;
+        if let FetchRequester::Replica { is_position_recorded, .. } = &mut self.requester {
+            *is_position_recorded = true;
         }
     }
 
-    /// Reads the partitions in order. `unchanged` yields a partition's previous result if the partition has not changed since.
-    /// That result is reused if the consumer is at the high watermark, where the size limits cannot affect it.
+    /// Reads the partitions in order. `unchanged` yields a partition's previous result if the partition has not changed
+    /// since. That result is reused if the consumer is at the high watermark, where the size limits cannot affect it.
     fn read_all(
         &self,
         targets: &[PartitionFetchTarget],
@@ -455,6 +462,7 @@ impl FetchReadParams<'_> {
                 // As in Apache Kafka, the list of aborted transactions is empty here and not null.
                 (Err(code), _) => PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) },
             };
+            // The client must act on an error, a diverging log or a redirect, so the response does not wait.
             read.is_due |= data.error_code != ErrorCode::NONE
                 || data.diverging_epoch.end_offset >= 0
                 || data.preferred_read_replica >= 0;
@@ -463,6 +471,8 @@ impl FetchReadParams<'_> {
         read
     }
 
+    /// Reads one partition within the response's remaining size limit, and updates the totals in `read`. Records that
+    /// exist only in the object store are queued in `read.remote_fetches`.
     fn read_one(
         &self,
         target: &PartitionFetchTarget,
@@ -474,12 +484,13 @@ impl FetchReadParams<'_> {
             current_leader_epoch: target.current_leader_epoch,
             last_fetched_epoch: target.last_fetched_epoch,
             max_bytes: (target.max_bytes.max(0) as usize).min(self.max_bytes.saturating_sub(read.bytes)),
+            // The response's first batch may exceed the limits. Otherwise, a large batch would block the reader.
             min_one: read.bytes == 0,
             read_committed: self.read_committed,
         };
 
         let preferred_replica = match (self.requester, self.client_rack) {
-            (FetchRequester::Consumer { nearby: true }, Some(rack)) => {
+            (FetchRequester::Consumer { may_read_from_follower: true }, Some(rack)) => {
                 self.partitions.nearest_replica(partition, rack, target.fetch_offset)
             }
             _ => None,
@@ -492,9 +503,12 @@ impl FetchReadParams<'_> {
         };
 
         let fetched = match self.requester {
-            FetchRequester::Consumer { nearby: false } => partition.fetch(params),
-            FetchRequester::Consumer { nearby: true } => partition.fetch_nearby(params),
-            FetchRequester::Replica { node, noted: true, .. } => partition.fetch_again_as_replica(node, params),
+            FetchRequester::Consumer { may_read_from_follower: false } => partition.fetch(params),
+            FetchRequester::Consumer { may_read_from_follower: true } => partition.fetch_nearby(params),
+            // The first read of this request has already recorded the follower's position.
+            FetchRequester::Replica { node, is_position_recorded: true, .. } => {
+                partition.fetch_again_as_replica(node, params)
+            }
             FetchRequester::Replica { node, broker_epoch, .. } => {
                 let replica =
                     FetchRequestReplicaState { node, broker_epoch, log_start_offset: target.log_start_offset };
@@ -533,6 +547,7 @@ impl FetchReadParams<'_> {
             FetchRequester::Consumer { .. } => false,
         };
         read.bytes += data.records.as_ref().map_or(0, |records| records.len());
+        // If a size limit or a segment boundary cut the read short, waiting would not add records.
         read.is_due |= has_more && !withheld;
 
         if data.error_code == ErrorCode::NONE {
@@ -596,6 +611,7 @@ pub(super) fn refuse(target: &PartitionFetchTarget, code: ErrorCode) -> Partitio
     }
 }
 
+/// Builds the response, grouped by topic. Within a fetch session, unchanged partitions are omitted.
 fn respond(
     read_params: &FetchReadParams<'_>,
     context: &RequestContext,

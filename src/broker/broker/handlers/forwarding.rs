@@ -23,6 +23,7 @@ pub(super) async fn answer_on_controller(
 ) -> ResponseAction {
     let deletion = PendingDeletion::of(&broker.metadata, &frame);
 
+    // Handling the request locally counts as an attempt only on the active controller.
     let mut attempts = u32::from(broker.metadata.is_active_controller());
     if let Some(reply) = answer_as_controller(broker, connection, frame.clone()).await {
         return reply;
@@ -30,6 +31,7 @@ pub(super) async fn answer_on_controller(
 
     let reply = forward(broker, connection, frame, &mut attempts).await;
     match deletion {
+        // An earlier attempt may have deleted the topics, which the retry then reports as unknown.
         Some(deletion) if attempts > 1 => deletion.correct(reply),
         _ => reply,
     }
@@ -92,7 +94,9 @@ pub(super) async fn forward(
 
     tokio::select! {
         reply = forwarding => reply,
-        () = broker.node.socket_clock.sleep(timeout) => ResponseAction::Close("no controller responded within request.timeout.ms".into()),
+        () = broker.node.socket_clock.sleep(timeout) => {
+            ResponseAction::Close("no controller responded within request.timeout.ms".into())
+        }
         () = broker.node.shutdown.begun() => ResponseAction::Close("the broker is stopping".to_owned()),
     }
 }

@@ -37,7 +37,8 @@ pub(crate) fn find_lease_loss(
     without_lease(metadata, topic, index, |partition, now| metadata.node.lease.loss_reason(partition, now))
 }
 
-/// Like [`find_lease_loss`], for a write. The image can name a new leader while this broker's replica still accepts appends.
+/// Like [`find_lease_loss`], for a write. The image can name a new leader while this broker's replica still accepts
+/// appends.
 pub(super) fn find_lease_loss_for_write(metadata: &ClusterMetadata, topic: TopicRef<'_>, index: i32) -> Option<Uuid> {
     let node = &metadata.node;
     let is_in_doubt = |partition: &PartitionImage, now| {
@@ -128,6 +129,7 @@ pub(super) fn rejects_fetch(
     }
 
     let end = if read_committed { partition.last_stable_offset() } else { partition.high_watermark() };
+    // Committed records are safe to serve even if this broker has been replaced.
     if offset < end {
         return false;
     }
@@ -174,9 +176,11 @@ pub(super) fn redirect_leader(context: &RequestContext, id: (Uuid, i32), partiti
     let now = node.socket_clock.monotonic();
     let reason = node.lease.loss_reason(partition, now)?;
     let successors = node.lease.successors(partition);
-    let referrals = node.leader_redirects.lock();
+    let redirects = node.leader_redirects.lock();
+    // An earlier rejection may have recorded the redirect under the client's connection or under its name.
     let clients = [client_key_by_connection(context), client_key_by_name(context)];
-    let target = clients.into_iter().find_map(|client| referrals.target(client, id, &successors, now));
+    let target = clients.into_iter().find_map(|client| redirects.target(client, id, &successors, now));
+    // A fenced broker redirects every client, even one for which it has recorded no redirect.
     if target.is_none() && reason == LeaderLeaseLossReason::Fenced {
         return successors.first().copied();
     }

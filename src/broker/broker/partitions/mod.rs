@@ -50,6 +50,7 @@ impl LocalPartitions {
     /// Fails with UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER if this broker does not hold it, or
     /// KAFKA_STORAGE_ERROR if its log cannot be opened.
     pub(super) async fn find(&self, topic: &str, index: i32) -> Result<Arc<Partition>, ErrorCode> {
+        // The second attempt follows the removal of a deleted topic with the same name.
         for _ in 0..2 {
             let partition = match self.replicas.get(topic, index) {
                 Some(partition) => partition,
@@ -244,6 +245,7 @@ impl LocalPartitions {
         let metadata = self.metadata.clone();
 
         let cleanup = self.node.shutdown.blocking(move || {
+            // A directory whose name does not match its topic ID is a copy that the user made, and is left untouched.
             let is_copy = |id: &TopicPartition, topic_id| {
                 let Some((name, count)) = metadata.controller.topic_layout(topic_id) else { return false };
                 *id.topic != *name || usize::try_from(id.partition).is_ok_and(|index| index >= count)

@@ -24,12 +24,14 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
     if !values.get(key::SLOW_BROKER_DETECTION_ENABLE) {
         return;
     }
+    // If the operator has set `replica.lag.time.max.ms`, that setting alone decides when a follower leaves the ISR.
     let has_explicit_lag = values.is_set(key::REPLICA_LAG_TIME_MAX_MS);
     let policy = if has_explicit_lag { SlowFollowerPolicy::Keep } else { SlowFollowerPolicy::Evict };
 
     let mut stalled_checks = 0u32;
     while next_check(&partitions).await.is_some() {
         let lagging_partition = replicas.check_followers(policy, node.socket_clock.monotonic());
+        // A write counts as stuck only after several consecutive checks have seen one pending.
         let pending_for = replicas.longest_pending_write();
         stalled_checks = if pending_for >= SLOWNESS_CHECK_INTERVAL { stalled_checks.saturating_add(1) } else { 0 };
 

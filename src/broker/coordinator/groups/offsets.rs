@@ -142,7 +142,7 @@ pub type FetchedTopicOffsets = (String, Vec<(i32, Option<CommittedOffset>)>);
 pub(crate) struct ExpiredOffsets {
     pub(crate) tombstones: Vec<GroupRecord>,
     /// Whether the group has no offsets left once the tombstones are applied.
-    pub(crate) is_nothing_left: bool,
+    pub(crate) leaves_no_offsets: bool,
 }
 
 /// All committed offsets, by group, topic and partition.
@@ -213,6 +213,7 @@ impl OffsetStore {
             topics.entry(topic).or_default().insert(partition, offset);
         }
 
+        // Where a change is still waiting for replication, use the value from before that change.
         for (topic, partition, offset) in self.replicated.of_group(group_id) {
             let partitions = topics.entry(topic).or_default();
             match offset {
@@ -336,15 +337,15 @@ impl OffsetStore {
     ) -> ExpiredOffsets {
         let has_pending = pending.of_group(group.id()).next().is_some();
         let Some(topics) = self.groups.get(group.id()) else {
-            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: !has_pending };
+            return ExpiredOffsets { tombstones: Vec::new(), leaves_no_offsets: !has_pending };
         };
         let expiry = group.expiry();
         if expiry == OffsetExpirationCondition::Never {
-            return ExpiredOffsets { tombstones: Vec::new(), is_nothing_left: false };
+            return ExpiredOffsets { tombstones: Vec::new(), leaves_no_offsets: false };
         }
 
-        let mut records = Vec::new();
-        let mut is_nothing_left = !has_pending;
+        let mut tombstones = Vec::new();
+        let mut leaves_no_offsets = !has_pending;
         for (topic, partitions) in topics {
             let is_subscribed = group.subscribes_to(topic);
             for (partition, offset) in partitions {
@@ -352,19 +353,20 @@ impl OffsetStore {
                     OffsetExpirationCondition::Since(time) => time,
                     _ => offset.commit_timestamp,
                 };
+                // Only a commit that requested its own retention time has an expiry timestamp.
                 let is_expired = match offset.expire_timestamp {
                     Some(time) => now >= time,
                     None => now.saturating_sub(since) >= retention_ms,
                 };
 
                 if is_expired && !is_subscribed && !pending.contains(group.id(), topic, *partition) {
-                    records.push(GroupRecord::offset(group.id(), topic, *partition, None));
+                    tombstones.push(GroupRecord::offset(group.id(), topic, *partition, None));
                 } else {
-                    is_nothing_left = false;
+                    leaves_no_offsets = false;
                 }
             }
         }
-        ExpiredOffsets { tombstones: records, is_nothing_left }
+        ExpiredOffsets { tombstones, leaves_no_offsets }
     }
 }
 

@@ -173,6 +173,7 @@ impl GroupCoordinatorShard {
 
         let member = group.members.get(&request.member_id);
         let timeout_ms = member.map_or(0, |member| member.subscription.rebalance_timeout_ms);
+        // The member must rejoin within its rebalance timeout. Further heartbeats do not extend that deadline.
         if error == ErrorCode::REBALANCE_IN_PROGRESS {
             let group_id = request.group_id.clone();
             let member_id = request.member_id.clone();
@@ -283,7 +284,7 @@ impl GroupCoordinatorShard {
             let has_pending_write = group.changed_by.is_some_and(|change| self.writes.is_pending(change));
             let changed =
                 PendingConsumerGroupChange { group: Group::Consumer(group), member_id, needs_rebalance: false };
-            self.change_group(changed, None, step, now);
+            self.install_consumer_group(changed, None, step, now);
             if has_pending_write && reply.is_some() {
                 // The reply depends on an earlier change that is not replicated yet, so wait for that write.
                 let action = GroupPostWriteActions::RecordsApplied { reply, records: Vec::new() };
@@ -297,6 +298,7 @@ impl GroupCoordinatorShard {
         let group_records =
             records.into_iter().map(|record| GroupRecord::Consumer { group_id: group_id.clone(), record });
         let mut records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
+        // If only classic members remain, convert the group to a classic group in the same write.
         let changed = match migration::downgrade(&group, &self.config.consumer, self.config.max_size, now) {
             Some(classic) => {
                 tracing::info!(group = group_id, "a consumer group changes to the classic protocol");
@@ -314,7 +316,7 @@ impl GroupCoordinatorShard {
 
     /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
     /// replication.
-    pub(super) fn change_group(
+    pub(super) fn install_consumer_group(
         &mut self,
         change: PendingConsumerGroupChange,
         unreplicated: Option<CoordinatorWriteId>,
@@ -352,7 +354,7 @@ impl GroupCoordinatorShard {
                 self.with_group(&group_id, now, step, |group, cx| {
                     let members: Vec<String> = group.members().keys().cloned().collect();
                     for member_id in &members {
-                        cx.expect_heartbeat(group, member_id);
+                        cx.restart_session_timer(group, member_id);
                     }
                     if needs_rebalance {
                         rebalance::prepare_rebalance(group, cx);

@@ -60,11 +60,14 @@ impl Segment {
         self.with_diagnosis(|| self.try_read(params))
     }
 
+    /// Returns the validated batches from `params.offset` on, within the size and offset limits. Returns `None` if the
+    /// segment has no batch at or after that offset.
     fn try_read(&self, params: SegmentReadParams<'_>) -> io::Result<Option<SegmentBatches>> {
         // Load the size before the summary, so that the summary covers every byte up to that size.
         let size = self.size();
         let mut state = self.integrity.state.lock().clone();
         if state.needs_hash_check && params.check_crcs {
+            // With `Offset::MAX`, damage is recorded without failing the call. `intact_range` checks it next.
             self.verify(Offset::MAX)?;
             state = self.integrity.state.lock().clone();
         }
@@ -104,7 +107,7 @@ impl Segment {
         // The first contiguous run of batches whose CRCs this read checked. Including a batch whose check was skipped
         // would wrongly extend its trust period.
         let mut verified: Option<Range<u64>> = None;
-        let mut is_bounded = false;
+        let mut has_reached_bound = false;
 
         while let Ok(batch) = Batch::parse(&bytes[len..]) {
             let position = start + len as u64;
@@ -113,12 +116,13 @@ impl Segment {
             let following = || peek_base_offset(&bytes[end..]).or_else(|| self.offset_at(start + end as u64, &intact));
             let check = state.summary.check_header(&batch, next_offset, following);
             match check.and_then(|()| verify_crc(&batch, needs_crc)) {
+                // Only a bad first batch is an error. Otherwise, return the valid batches and let the next read fail.
                 Err(reason) if len == 0 => return Err(self.corruption_error(first.position, &reason)),
                 Err(_) => break,
                 Ok(()) => {}
             }
 
-            is_bounded = batch.next_offset() >= params.upper_bound;
+            has_reached_bound = batch.next_offset() >= params.upper_bound;
             if batch.next_offset() <= params.upper_bound {
                 len = end;
                 next_offset = batch.next_offset();
@@ -129,7 +133,7 @@ impl Segment {
                     }
                 }
             }
-            if is_bounded {
+            if has_reached_bound {
                 break;
             }
         }
@@ -139,7 +143,7 @@ impl Segment {
             self.integrity.state.lock().verified_ranges.record_verified(verified, now);
         }
         bytes.truncate(len);
-        Ok(Some(SegmentBatches { records: bytes, has_more: !is_bounded && end < size }))
+        Ok(Some(SegmentBatches { records: bytes, has_more: !has_reached_bound && end < size }))
     }
 
     /// Returns the batch that contains `offset`, or the next one after it. Checks only headers.

@@ -77,6 +77,7 @@ impl CorruptReplicaReports {
         (actions, records)
     }
 
+    /// Decides how `broker` repairs a corrupt replica. Returns `None` if no repair is possible yet.
     fn decide(
         &self,
         image: &MetadataImage,
@@ -89,6 +90,7 @@ impl CorruptReplicaReports {
         let key = (report.topic_id, report.partition);
 
         let missing_before = |node: &NodeId| self.by_broker.get(node)?.get(&key)?.missing_before;
+        // If every replica lacks these leading segments, there is no copy to restore them from.
         if report.missing_before.is_some()
             && partition.replicas.iter().all(|node| missing_before(node) >= report.missing_before)
         {
@@ -109,12 +111,15 @@ impl CorruptReplicaReports {
             return Some((ReplicaRepairAction::Keep, (leader != partition.leader).then_some(change)));
         }
 
+        // The broker must leave the ISR and the eligible replicas before it discards its log, or it could be elected.
         let without = |nodes: &[NodeId]| {
             nodes.contains(&broker).then(|| nodes.iter().copied().filter(|node| *node != broker).collect())
         };
         change.isr = without(&partition.isr);
         change.eligible_leader_replicas = without(&partition.eligible);
 
+        // Approve the replacement only for a leader epoch in which the old replica can no longer fetch, so that an
+        // earlier fetch cannot add it to the ISR again.
         let has_left = change.isr.is_none() && change.eligible_leader_replicas.is_none();
         if has_left && partition.leader_epoch > report.max_fetch_epoch {
             return Some((ReplicaRepairAction::Replace(partition.leader_epoch), None));
@@ -141,7 +146,8 @@ mod tests {
     }
 
     impl Controller {
-        /// Creates a partition on brokers 1 to 3 with `min.insync.replicas=2`. The `healthy` brokers have sent a heartbeat.
+        /// Creates a partition on brokers 1 to 3 with `min.insync.replicas=2`. The `healthy` brokers have sent a
+        /// heartbeat.
         fn new(healthy: &[NodeId]) -> Controller {
             let mut controller =
                 Controller { image: cluster(&[&[1, 2, 3]]), reports: CorruptReplicaReports::default() };

@@ -110,7 +110,7 @@ impl<'a> DiagnosticsCollector<'a> {
             now: self.clock().now(),
             uses_authentication: config.security.login.is_some(),
             bootstrap: join_all(bootstrap).await,
-            names_topics: !self.scope.topics.is_empty(),
+            has_named_topics: !self.scope.topics.is_empty(),
             idle_consumer: self.scope.idle_consumer.clone(),
             ..ClusterDiagnostics::default()
         };
@@ -127,10 +127,12 @@ impl<'a> DiagnosticsCollector<'a> {
         let (brokers, health) = tokio::join!(self.check_brokers(&view, &diagnostics.bootstrap), self.health());
         diagnostics.brokers = brokers;
         diagnostics.health = health;
+        // No reachable broker has current metadata, so further checks would be misleading.
         if diagnostics.health.outdated_for().is_some() {
             return diagnostics;
         }
 
+        // If some brokers have stale metadata, continue with a client that uses an up-to-date broker.
         let Some(admin) = diagnostics.health.freshest_client(&self.admin) else {
             return self.with_details(&view, diagnostics).await;
         };
@@ -174,6 +176,7 @@ impl<'a> DiagnosticsCollector<'a> {
         diagnostics
     }
 
+    /// Connects to an address, and records the stage at which the attempt fails, if it does.
     async fn try_address(&self, host: &str, port: u16) -> ConnectivityCheck {
         let connector = self.network.connector();
         let stage = Mutex::new(ConnectStage::default());
@@ -183,6 +186,7 @@ impl<'a> DiagnosticsCollector<'a> {
         let failure = tokio::select! {
             dialed = Connection::dial_watched(connector, host, port, options, &on_progress) => match dialed {
                 Ok(connection) => {
+                    // Keep the connection for the later checks.
                     self.network.adopt_connection(host, port, connection);
                     None
                 }
@@ -201,15 +205,15 @@ impl<'a> DiagnosticsCollector<'a> {
     ) -> Vec<(i32, ConnectivityCheck)> {
         let mut brokers: Vec<_> = view.brokers.values().collect();
         brokers.sort_by_key(|broker| broker.id);
-        let each = brokers.into_iter().map(|broker| async {
-            let known = bootstrap.iter().find(|tried| tried.host == broker.host && tried.port == broker.port);
-            let tried = match known {
-                Some(tried) => tried.clone(),
+        let checks = brokers.into_iter().map(|broker| async {
+            let known = bootstrap.iter().find(|check| check.host == broker.host && check.port == broker.port);
+            let check = match known {
+                Some(check) => check.clone(),
                 None => self.try_address(&broker.host, broker.port).await,
             };
-            (broker.id, tried)
+            (broker.id, check)
         });
-        join_all(each).await
+        join_all(checks).await
     }
 
     /// Lists the jobs, except for the automatic diagnosis of an idle consumer, which must not read other topics.
@@ -235,13 +239,13 @@ impl<'a> DiagnosticsCollector<'a> {
             Ok(described) => described.state == "Dead",
             Err(error) => error.code() == Some(ErrorCode::GROUP_ID_NOT_FOUND),
         };
-        let mut near = None;
+        let mut similar_id = None;
         if is_missing && let Ok(groups) = self.with_timeout("the groups", self.admin.list_groups()).await {
-            near = similar_name(id, groups.iter().map(|group| group.id.as_str()));
+            similar_id = similar_name(id, groups.iter().map(|group| group.id.as_str()));
         }
         GroupDiagnostics {
             id: id.to_owned(),
-            similar_id: near,
+            similar_id,
             first_sample,
             unread_counts: HashMap::new(),
             second_sample: None,
@@ -260,6 +264,7 @@ impl<'a> DiagnosticsCollector<'a> {
             self.with_timeout("the committed offsets", self.admin.group_offsets(id, None)),
         );
 
+        // A share group has start offsets and a backlog of jobs instead of committed offsets.
         let (committed, backlog) = match &description {
             Ok(group) if group.is_share_group() => {
                 match self.with_timeout("the jobs", self.admin.offsets_of(group)).await {
@@ -291,6 +296,7 @@ impl<'a> DiagnosticsCollector<'a> {
             names = existing.map(|partition| partition.topic.clone()).collect();
         }
 
+        // Topics are in scope only if the user chose them, by name or by group. The others get fewer checks.
         let is_in_scope = !names.is_empty() || group.is_some();
         if !is_in_scope {
             names = view.topics.keys().map(|name| name.to_string()).collect();
@@ -331,6 +337,7 @@ impl<'a> DiagnosticsCollector<'a> {
     ) -> Result<HashMap<String, (ErrorCode, Option<TopicPermissions>)>> {
         let connection = self.network.any_connection().await?;
         let version = connection.version(ApiKey::Metadata)?;
+        // An older request version could create the topics that it asks about.
         if version < NO_AUTO_CREATE_MIN_VERSION {
             return Ok(HashMap::new());
         }
@@ -418,6 +425,7 @@ impl<'a> DiagnosticsCollector<'a> {
             topic.offsets = found.collect();
         }
 
+        // Count the group's unread records. Offset differences would include transaction markers and compacted gaps.
         if let Some(group) = &mut diagnostics.group
             && let Ok(committed) = &group.first_sample.committed
         {
@@ -459,9 +467,10 @@ impl<'a> DiagnosticsCollector<'a> {
     async fn open_transactions(&self, diagnostics: &ClusterDiagnostics) -> Vec<OpenTransaction> {
         let mut blocked: BTreeMap<TopicPartition, Offset> = BTreeMap::new();
         for topic in &diagnostics.topics {
-            let held = topic.offsets.iter().filter(|(_, offsets)| offsets.last_stable < offsets.end);
-            blocked
-                .extend(held.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.last_stable)));
+            let held_back = topic.offsets.iter().filter(|(_, offsets)| offsets.last_stable < offsets.end);
+            blocked.extend(
+                held_back.map(|(index, offsets)| (TopicPartition::new(&topic.name, *index), offsets.last_stable)),
+            );
         }
         if blocked.is_empty() {
             return Vec::new();
@@ -521,6 +530,7 @@ impl<'a> DiagnosticsCollector<'a> {
             owners.insert(listing.producer_id, TransactionalIdLookupResult::Id(listing.id, started));
         }
 
+        // A transaction that no coordinator lists has either just completed or is hanging.
         if producers.iter().any(|producer| !owners.contains_key(producer)) {
             let hanging = self.admin.hanging_transactions(topics).await?;
             owners.extend(

@@ -60,6 +60,7 @@ impl Admin {
         jobs[0].report.lag
     }
 
+    /// Sets each job's lag to its number of unread input records. Skips jobs whose lag cannot be determined.
     async fn measure_lags(&self, jobs: &mut [StreamingJobDescription], step_limit: Duration) {
         let mut names = BTreeSet::new();
         for job in &*jobs {
@@ -76,20 +77,21 @@ impl Admin {
         let logs = self.log_ranges(&partitions, IsolationLevel::ReadCommitted, step_limit).await;
 
         let mut measurable = Vec::new();
-        let mut distinct = BTreeSet::new();
+        // Jobs may share an unread range, which is then counted only once.
+        let mut distinct_ranges = BTreeSet::new();
         for job in jobs {
             if !job.report.positions.is_empty()
                 && let Some(ranges) = unread_ranges(&job.report, &topics, &logs)
                 && self.has_same_inputs(job, &topics).await
             {
-                distinct.extend(ranges.iter().cloned());
+                distinct_ranges.extend(ranges.iter().cloned());
                 measurable.push((job, ranges));
             }
         }
 
-        let distinct = Vec::from_iter(distinct);
-        let counts = self.count_records(&distinct, step_limit).await;
-        let counts: HashMap<_, _> = distinct.into_iter().zip(counts).collect();
+        let distinct_ranges = Vec::from_iter(distinct_ranges);
+        let counts = self.count_records(&distinct_ranges, step_limit).await;
+        let counts: HashMap<_, _> = distinct_ranges.into_iter().zip(counts).collect();
         for (job, ranges) in measurable {
             job.report.lag = ranges.iter().map(|range| counts.get(range).copied()).sum();
         }

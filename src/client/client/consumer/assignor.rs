@@ -126,6 +126,7 @@ fn add_to_assignment(shares: &mut MemberAssignments, member: &AssignorMember, pa
     shares.entry(member.id.clone()).or_default().push(partition);
 }
 
+/// Gives each subscriber a consecutive range of each topic's partitions. The first subscribers get any remainder.
 fn range(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
     for (topic, count) in topics {
         let subscribers: Vec<_> = members.iter().filter(|member| member.topics.contains(topic)).collect();
@@ -173,13 +174,16 @@ fn partition_owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPart
         let previously_owned =
             member.previous_assignment.0.iter().map(|partition| (partition, member.previous_assignment.1));
         for (partition, generation) in owned.chain(previously_owned) {
-            let owner = owners.entry(partition).or_insert((generation, Some(index)));
-            if owner.1 == Some(index) {
+            let (owner_generation, owner) = owners.entry(partition).or_insert((generation, Some(index)));
+            if *owner == Some(index) {
                 continue;
             }
-            match generation.cmp(&owner.0) {
-                std::cmp::Ordering::Greater => *owner = (generation, Some(index)),
-                std::cmp::Ordering::Equal => owner.1 = None,
+            match generation.cmp(owner_generation) {
+                std::cmp::Ordering::Greater => {
+                    *owner_generation = generation;
+                    *owner = Some(index);
+                }
+                std::cmp::Ordering::Equal => *owner = None,
                 std::cmp::Ordering::Less => {}
             }
         }
@@ -188,6 +192,7 @@ fn partition_owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPart
     owners.into_iter().map(|(partition, (_, owner))| (partition, owner)).collect()
 }
 
+/// Keeps partitions with their current owners, gives the rest to the least loaded subscribers, and then rebalances.
 fn sticky(members: &[&AssignorMember], topics: &BTreeMap<String, usize>, assignments: &mut MemberAssignments) {
     let owners = partition_owners(members);
     let is_subscribed = |member: usize, partition: &TopicPartition| members[member].topics.contains(&partition.topic);

@@ -3,8 +3,8 @@
 //! Each broker has at most one fetch request in flight, and a fetch session that keeps requests small. A broker is
 //! fetched from only while all of its partitions have buffer space. Otherwise, a fetch that omits a full partition
 //! could wait at the broker for `fetch.max.wait.ms` while that partition's buffer runs dry. Together, a broker's
-//! unpaused partitions must also hold less than `fetch.max.bytes`, so that memory usage does not grow with their number.
-//! Responses are validated on the runtime, and stay compressed until a poll takes their records.
+//! unpaused partitions must also hold less than `fetch.max.bytes`, so that memory usage does not grow with their
+//! number. Responses are validated on the runtime, and stay compressed until a poll takes their records.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use super::subscription::{Assignment, PreferredReplica};
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
-const TOPIC_IDS: i16 = 13;
+const TOPIC_IDS_MIN_VERSION: i16 = 13;
 /// The prefetch budget per broker if `fetch.max.bytes` is smaller, so that small fetches still overlap with processing.
 const MIN_PREFETCH_BYTES: usize = 16 << 20;
 /// The limit on `fetch.max.wait.ms` while a partition is throttled. That partition can resume at any moment, and cannot
@@ -148,12 +148,13 @@ impl Fetcher {
             if now < partition.not_before {
                 wake_at = Some(wake_at.map_or(partition.not_before, |at| at.min(partition.not_before)));
             }
-            if !partition.wants_more(now) {
+            if !partition.is_ready_to_fetch(now) {
                 continue;
             }
 
             let topic_id = view.topic_id(&partition.name.topic);
-            if !partition.enter_topic(topic_id) {
+            // A different topic id means that the topic was recreated, so the position no longer applies.
+            if !partition.bind_to_topic_id(topic_id) {
                 recreated.push(partition.name.clone());
                 continue;
             }
@@ -163,6 +164,7 @@ impl Fetcher {
                 has_leaderless = true;
                 continue;
             };
+            // After a leader change, the position must be checked for log truncation before fetching resumes.
             if partition.needs_validation(leader_epoch) {
                 continue;
             }
@@ -202,6 +204,7 @@ impl Fetcher {
         (requests, wake_at)
     }
 
+    /// Starts a background fetch from `node`, unless one is already in flight.
     fn fetch(&self, node: NodeId, mut requested: Vec<PartitionFetchRequest>) {
         // Another task may have started the same fetch since `collect_ready_requests`, and a record must not be
         // returned twice.
@@ -211,6 +214,7 @@ impl Fetcher {
 
         {
             let mut assignment = self.assignment.lock();
+            // Drop partitions that were sought, unassigned or fetched since the request was planned.
             requested.retain(|requested| {
                 let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else {
                     return false;
@@ -260,8 +264,9 @@ impl Fetcher {
     async fn send_fetch(&self, node: NodeId, requested: &[PartitionFetchRequest]) -> Result<FetchResponse> {
         let connection = self.network.connection_for(node, BrokerConnectionPurpose::Fetch).await?;
         let mut version = connection.version(ApiKey::Fetch)?;
+        // Newer versions identify topics only by id, so an unknown id requires a version that uses names.
         if requested.iter().any(|requested| requested.params.topic_id.is_zero()) {
-            version = version.min(TOPIC_IDS - 1);
+            version = version.min(TOPIC_IDS_MIN_VERSION - 1);
         }
 
         let wanted =
@@ -274,6 +279,7 @@ impl Fetcher {
             .or_default()
             .limit(self.config.fetch_min_bytes, self.config.fetch_max_bytes);
         let request = self.build_request(session_request, max_bytes);
+        // The broker may hold the request for up to `fetch.max.wait.ms`.
         let timeout = self.network.config().request_timeout + self.config.fetch_max_wait;
         let sent_at = self.now();
         let response = connection.call_at(&request, version, timeout).await?;
@@ -354,6 +360,7 @@ impl Fetcher {
         self.network.note_response(node, has_records);
 
         for requested in requested {
+            // A response identifies topics by name or by id, depending on its version.
             let topic = response.responses.iter().position(|topic| {
                 *topic.topic == *requested.name.topic
                     || (topic.topic.is_empty() && topic.topic_id == requested.params.topic_id)
@@ -366,13 +373,14 @@ impl Fetcher {
                 }
                 // An incremental fetch response omits unchanged partitions.
                 None => {
-                    let marks = self.sessions.lock().get(&node).and_then(|session| session.watermarks(&requested.name));
+                    let watermarks =
+                        self.sessions.lock().get(&node).and_then(|session| session.watermarks(&requested.name));
                     if let Some(partition) =
                         self.assignment.lock().get_if_unchanged(&requested.name, requested.seek_generation)
                     {
                         partition.is_fetching = false;
-                        if let Some(marks) = marks {
-                            partition.watermarks = marks;
+                        if let Some(watermarks) = watermarks {
+                            partition.watermarks = watermarks;
                         }
                     }
                 }
@@ -393,14 +401,15 @@ impl Fetcher {
         self.network.note_leader(&name.topic, name.partition, leader.leader_id, leader.leader_epoch, endpoint);
     }
 
-    fn on_partition_response(&self, node: NodeId, requested: &PartitionFetchRequest, answer: PartitionData) {
-        if answer.error_code != ErrorCode::NONE {
-            let error = ClientError::fetch_failed(answer.error_code, &requested.name, answer.error_message.as_deref());
+    /// Buffers one partition's fetched records, and updates its watermarks and preferred read replica.
+    fn on_partition_response(&self, node: NodeId, requested: &PartitionFetchRequest, data: PartitionData) {
+        if data.error_code != ErrorCode::NONE {
+            let error = ClientError::fetch_failed(data.error_code, &requested.name, data.error_message.as_deref());
             return self.on_partition_error(requested, &error);
         }
 
         let aborted_transactions = self.config.read_committed.then(|| {
-            let aborted_transactions = answer.aborted_transactions.iter().flatten();
+            let aborted_transactions = data.aborted_transactions.iter().flatten();
             aborted_transactions.map(|transaction| (transaction.producer_id, transaction.first_offset)).collect()
         });
         let partition = requested.name.clone();
@@ -408,21 +417,21 @@ impl Fetcher {
         let options =
             FetchDecodeOptions { partition, fetch_offset, check_crcs: self.config.check_crcs, aborted_transactions };
         // The records are checked before the lock is taken.
-        let fetched = FetchedPartition::read(options, answer.records.as_deref().unwrap_or(&bytes::Bytes::new()));
+        let fetched = FetchedPartition::read(options, data.records.as_deref().unwrap_or(&bytes::Bytes::new()));
 
-        let marks = Watermarks {
-            high_watermark: answer.high_watermark,
-            last_stable: answer.last_stable_offset,
-            log_start: answer.log_start_offset,
+        let watermarks = Watermarks {
+            high_watermark: data.high_watermark,
+            last_stable: data.last_stable_offset,
+            log_start: data.log_start_offset,
         };
-        self.sessions.lock().entry(node).or_default().record_watermarks(&requested.name, marks);
-        let preferred = Some(answer.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
-        let awaits_metadata = preferred.is_some_and(|replica| !self.look_up_replica(replica));
+        self.sessions.lock().entry(node).or_default().record_watermarks(&requested.name, watermarks);
+        let preferred = Some(data.preferred_read_replica).filter(|replica| *replica >= 0 && *replica != node);
+        let awaits_metadata = preferred.is_some_and(|replica| !self.check_replica_is_known(replica));
 
         let mut assignment = self.assignment.lock();
         let Some(partition) = assignment.get_if_unchanged(&requested.name, requested.seek_generation) else { return };
         partition.is_fetching = false;
-        partition.watermarks = marks;
+        partition.watermarks = watermarks;
         if partition.failures > 0 {
             self.network.connection_errors().record_recovery(&requested.name.to_string());
         }
@@ -449,7 +458,7 @@ impl Fetcher {
     }
 
     /// Returns whether a preferred read replica's address is known, and refreshes the metadata otherwise.
-    fn look_up_replica(&self, replica: NodeId) -> bool {
+    fn check_replica_is_known(&self, replica: NodeId) -> bool {
         let subject = format!("preferred read replica {replica}");
         let is_known = self.network.view().brokers.contains_key(&replica);
         if is_known {
@@ -461,6 +470,8 @@ impl Fetcher {
         is_known
     }
 
+    /// Handles a partition's fetch error by resetting its position, falling back to the leader, or backing off. Errors
+    /// that are not transient are passed to the caller's next poll.
     fn on_partition_error(&self, requested: &PartitionFetchRequest, error: &ClientError) {
         let now = self.now();
         let mut needs_refresh = error.wants_metadata();
@@ -471,7 +482,7 @@ impl Fetcher {
             };
             partition.is_fetching = false;
             // Deliver the intact records before the error, because a seek past the damage would discard them.
-            if matches!(error, ClientError::CorruptLog { .. }) && partition.drain_first() {
+            if matches!(error, ClientError::CorruptLog { .. }) && partition.pause_until_drained() {
                 return;
             }
 

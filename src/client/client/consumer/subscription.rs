@@ -233,6 +233,7 @@ impl Assignment {
         self.last_seek_generation += 1;
         self.errors.remove(name);
 
+        // A new generation invalidates the fetches and lookups that are in flight.
         partition.seek_generation = self.last_seek_generation;
         partition.buffered.clear();
         partition.is_fetching = false;
@@ -282,6 +283,7 @@ impl Assignment {
         let mut taken =
             TakenRecords { batches: Vec::new(), remaining: max_records, decompressed_bytes, uncompressed_bytes: 0 };
 
+        // Rotate the starting partition for fairness. A partition that the last poll had to skip goes first.
         self.rotation_index = self.postponed_index.take().unwrap_or(self.rotation_index + 1) % count;
         let (before, after): (Vec<_>, Vec<_>) =
             self.partitions.values_mut().enumerate().partition(|(index, _)| *index < self.rotation_index);
@@ -389,7 +391,7 @@ impl AssignedPartition {
     }
 
     /// Returns whether the partition is ready for another fetch, regardless of whether its broker is busy.
-    pub(super) fn wants_more(&self, now: Duration) -> bool {
+    pub(super) fn is_ready_to_fetch(&self, now: Duration) -> bool {
         let waits = self.is_draining && !self.buffered.is_empty();
         matches!(self.position, ConsumerPosition::At(_))
             && !self.is_skipped()
@@ -411,11 +413,11 @@ impl AssignedPartition {
     /// Handles `OFFSET_OUT_OF_RANGE`, and returns whether the position must be reset. If records are still buffered,
     /// the caller receives them first, and the offset is then fetched again.
     pub(super) fn on_offset_out_of_range(&mut self) -> bool {
-        !self.drain_first()
+        !self.pause_until_drained()
     }
 
     /// Pauses fetching until the caller has consumed the buffered records. Returns whether there are any.
-    pub(super) fn drain_first(&mut self) -> bool {
+    pub(super) fn pause_until_drained(&mut self) -> bool {
         self.is_draining = !self.buffered.is_empty();
         self.is_draining
     }
@@ -456,7 +458,7 @@ impl AssignedPartition {
     }
 
     /// Ties the position to the topic with this id. Returns `false` if the position belongs to a different topic id.
-    pub(super) fn enter_topic(&mut self, id: Uuid) -> bool {
+    pub(super) fn bind_to_topic_id(&mut self, id: Uuid) -> bool {
         if self.topic_id.is_zero() {
             self.topic_id = id;
         }
@@ -490,6 +492,7 @@ impl AssignedPartition {
         self.buffered.clear();
         self.fetch_offset = position;
         self.fetched_epoch = self.leader_epoch;
+        // If only buffered records were truncated, the caller has seen none of them, and fetching again is enough.
         if position <= end { LogDivergence::Nowhere } else { LogDivergence::At { position } }
     }
 

@@ -1,7 +1,7 @@
 //! Decides what to fetch next, and buffers the responses. A state machine without I/O.
 //!
-//! The window covers the ranges in order: a range is fetched only if the estimated size of all earlier ranges leaves room
-//! for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
+//! The window covers the ranges in order: a range is fetched only if the estimated size of all earlier ranges leaves
+//! room for it. So later ranges cannot fill the buffer while the reader waits for an earlier one.
 //!
 //! Large ranges would leave most leaders idle, so the leaders that have no range in the window share a second budget,
 //! from which each prefetches its own next ranges. That budget is reserved in order too, at most half of it per leader:
@@ -240,6 +240,7 @@ impl FetchPlanner {
 
             let offsets = state.range.end.abs_diff(state.fetch_offset).min(offsets_left);
             let size = self.fetch_size(state, offsets);
+            // The range that the reader is blocked on is exempt from the limits, which guarantees progress.
             let is_awaited = is_waiting && index == self.first_undelivered;
             if !is_awaited && (offsets == 0 || size.max > bytes_left) {
                 return index.max(self.first_undelivered + 1);
@@ -266,29 +267,32 @@ impl FetchPlanner {
         window_end: usize,
         leader_of: LeaderLookup<'_>,
     ) {
-        let beyond = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
+        let beyond_window = window_end..self.ranges.len().min(window_end + MAX_RANGES_BEYOND_WINDOW);
         let budget = bytes_beyond_window(self.delivered_bytes);
-        let held_beyond: usize = self.ranges[beyond.clone()].iter().map(RangeState::held_bytes).sum();
+        let held_beyond: usize = self.ranges[beyond_window.clone()].iter().map(RangeState::held_bytes).sum();
         let mut bytes_left = budget.saturating_sub(held_beyond);
         if bytes_left == 0 {
             return;
         }
 
         let in_window = &self.ranges[self.first_undelivered..window_end];
-        let busy: HashSet<NodeId> = in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
+        let leaders_in_window: HashSet<NodeId> =
+            in_window.iter().filter_map(|state| leader_of(&state.range.partition)).collect();
         let mut unreserved = budget;
         let mut leader_budgets: HashMap<NodeId, usize> = HashMap::new();
-        for index in beyond {
+        for index in beyond_window {
             if unreserved == 0 {
                 break;
             }
             let state = &self.ranges[index];
-            let Some(leader) = leader_of(&state.range.partition).filter(|leader| !busy.contains(leader)) else {
+            let Some(leader) = leader_of(&state.range.partition).filter(|leader| !leaders_in_window.contains(leader))
+            else {
                 continue;
             };
 
             let size = self.fetch_size(state, state.range.end.abs_diff(state.fetch_offset));
             let unfetched_bytes = if state.needs_fetch() { size.remaining.max(size.max) } else { 0 };
+            // One leader may use at most half of the budget, which leaves room for the others.
             let leader_budget = leader_budgets.entry(leader).or_insert(budget / 2);
             let reserved = state.ready_bytes.saturating_add(unfetched_bytes).min(*leader_budget).min(unreserved);
             *leader_budget -= reserved;
@@ -308,6 +312,7 @@ impl FetchPlanner {
     fn fetch_size(&self, state: &RangeState, offsets: u64) -> FetchSize {
         let estimates = &self.options.estimates;
         let sizes = if state.sizes.is_empty() { estimates.sizes } else { state.sizes };
+        // In a compacted topic, offsets say little about bytes, so estimate from the ranges that are complete.
         let estimate = if self.completed.is_compacted() {
             let all_offsets = state.range.end.abs_diff(state.range.start);
             self.completed
@@ -324,6 +329,7 @@ impl FetchPlanner {
         FetchSize { remaining, min, max: remaining.min(estimates.window / 2).max(min) }
     }
 
+    /// Returns how far ahead of the reader to fetch, based on its expected demand.
     fn read_ahead(&mut self, is_waiting: bool) -> ReadAheadLimit {
         let window = self.options.estimates.window;
         match &mut self.options.demand {
@@ -332,6 +338,7 @@ impl FetchPlanner {
                 ReadAheadLimit { offsets: u64::MAX, bytes: window.min(bytes.saturating_sub(self.delivered_bytes)) }
             }
             FetchDemand::Offsets(offsets) => {
+                // The reader wants more than it announced, so grow the demand geometrically.
                 if is_waiting && *offsets <= self.delivered_offsets {
                     *offsets = self.delivered_offsets.saturating_mul(4).max(1);
                 }
@@ -392,14 +399,16 @@ impl FetchPlanner {
         for (position, result) in results.into_iter().enumerate() {
             let index = request.range_indexes[position];
             self.ranges[index].requested_bytes = None;
+            let is_first = position == 0;
             let accepted =
-                result.and_then(|fetched| self.accept(index, &request.partitions[position], &fetched, position == 0));
+                result.and_then(|fetched| self.accept(index, &request.partitions[position], &fetched, is_first));
             if let Err(error) = accepted {
                 self.fail(index, error, lost_time);
             }
         }
     }
 
+    /// Buffers the batches fetched for range `index`. `is_first` marks the first partition of its request.
     fn accept(&mut self, index: usize, fetch: &PartitionFetch, fetched: &FetchedBatches, is_first: bool) -> Result<()> {
         let mut sizes = BatchSizes::default();
         let mut covered = fetch.offset..fetch.offset;
@@ -414,11 +423,11 @@ impl FetchPlanner {
         }
 
         // The following ranges of the partition may start within these batches too.
-        let requested = index;
-        for index in requested..self.ranges.len() {
+        let requested_index = index;
+        for index in requested_index..self.ranges.len() {
             let state = &mut self.ranges[index];
             // An overlapping range that has advanced would receive its earlier batches twice.
-            let has_advanced = index != requested && state.fetch_offset > state.range.start;
+            let has_advanced = index != requested_index && state.fetch_offset > state.range.start;
             let is_covered = state.range.partition == fetch.partition && covered.contains(&state.fetch_offset);
             if !is_covered || has_advanced || state.is_in_flight() || !state.needs_fetch() {
                 break;
@@ -430,6 +439,8 @@ impl FetchPlanner {
         Ok(())
     }
 
+    /// Handles a fetch that returned no batches. `is_first` marks the first partition of its request, which is the only
+    /// one that is guaranteed a batch even if that batch exceeds its limit.
     fn accept_empty(&mut self, index: usize, fetch: &PartitionFetch, log_end: Offset, is_first: bool) -> Result<()> {
         let state = &mut self.ranges[index];
         if !is_first && fetch.offset < log_end {
@@ -451,6 +462,7 @@ impl FetchPlanner {
         Ok(())
     }
 
+    /// Buffers a chunk for the reader, advances its range, and resets the range's retry state.
     fn push(&mut self, index: usize, chunk: FetchedChunk, records: u64) {
         let state = &mut self.ranges[index];
         let bytes = chunk.batches.len();

@@ -67,8 +67,8 @@ impl<'a, 's> Input<'a, 's> {
         usize::try_from(self.long()?).ok().filter(|index| *index < count).ok_or("it has an unknown branch or symbol")
     }
 
-    /// Calls `each` for every item of an array or map, charging `width` bytes per item to the budget.
-    pub(crate) fn blocks(&mut self, width: usize, mut each: impl FnMut(&mut Self) -> Decoded) -> Decoded {
+    /// Calls `read_item` for every item of an array or map, charging `item_bytes` bytes per item to the budget.
+    pub(crate) fn blocks(&mut self, item_bytes: usize, mut read_item: impl FnMut(&mut Self) -> Decoded) -> Decoded {
         loop {
             let count = self.long()?;
             if count < 0 {
@@ -80,12 +80,13 @@ impl<'a, 's> Input<'a, 's> {
             }
 
             let count = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+            // Items such as nulls take no bytes, so a tiny input can claim a huge count. Charge before looping.
             self.budget.charge_work(count.saturating_sub(self.bytes.rest().len()).saturating_mul(STEP))?;
             self.budget.charge_work(count)?;
-            self.budget.charge_growth(count.saturating_mul(width))?;
+            self.budget.charge_growth(count.saturating_mul(item_bytes))?;
 
             for _ in 0..count {
-                each(self)?;
+                read_item(self)?;
             }
         }
     }
@@ -140,6 +141,7 @@ impl<'a, 's> Input<'a, 's> {
                 values.push(number);
             }
             (Read::Integer, Store::F64(values)) => match self.long()? {
+                // Accept only an integer that a double represents exactly. An overflow marks the column for widening.
                 number if number as f64 as i128 == i128::from(number) => values.push(number as f64),
                 _ => return cells.push_overflow(&self.budget),
             },
@@ -263,6 +265,7 @@ impl<'a, 's> Input<'a, 's> {
 /// magnitude reaches `limit`.
 #[inline]
 fn push_unscaled_decimal(bytes: &[u8], factor: i128, limit: i256, store: &mut Store) -> Option<()> {
+    /// Sign-extends or shortens `bytes` to `N` bytes. Returns `None` if the number does not fit.
     fn extended<const N: usize>(bytes: &[u8]) -> Option<[u8; N]> {
         let sign = if bytes.first().is_some_and(|first| first & 0x80 != 0) { 0xff } else { 0 };
         let (extra, significant) = bytes.split_at(bytes.len().saturating_sub(N));

@@ -35,12 +35,14 @@ impl Input<'_, '_> {
     /// JSON.
     pub(crate) fn branch_json(&mut self, union: TypeId, id: TypeId, out: &mut Vec<u8>, depth: usize) -> Decoded {
         let schema = self.schema;
+        // `kinds` is a bit set of the JSON value kinds that the branch can produce, or 0 if it is never ambiguous.
         let kinds = json_kinds(self.schema.get(id));
         let branches =
             if let (Kind::Union(branches), 1..) = (schema.kind(union), kinds) { branches.as_slice() } else { &[] };
-        let similar = branches.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & kinds != 0);
-        self.budget.charge_work(similar.unwrap_or(branches.len()))?;
-        if similar.is_none() {
+        let ambiguous_branch =
+            branches.iter().position(|other| *other != id && json_kinds(schema.get(*other)) & kinds != 0);
+        self.budget.charge_work(ambiguous_branch.unwrap_or(branches.len()))?;
+        if ambiguous_branch.is_none() {
             return self.json(id, out, depth);
         }
 
@@ -48,6 +50,7 @@ impl Input<'_, '_> {
         self.budget.charge_growth(name.len() + STEP)?;
         out.push(b'{');
         put_name(out, &name);
+        // Depth 0 would write a string without quotes, which is invalid inside the object.
         self.json(id, out, depth.max(1))?;
         out.push(b'}');
         Ok(())

@@ -88,10 +88,12 @@ fn grouped<'a>(named: impl Iterator<Item = (String, TypeInSchema<'a>)>) -> Vec<(
     groups
 }
 
+/// Returns one column type for `types`, the types that a position has across schema versions. A union with several
+/// non-null branches becomes a struct with one field per branch.
 fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let branch_types = types.iter().flat_map(|(schema, id)| branches(schema, *id).map(|branch| (*schema, branch)));
     if types.iter().all(|(schema, id)| branches(schema, *id).count() <= 1) {
-        return without_union(&branch_types.collect::<Vec<_>>(), enclosing);
+        return non_union_column_type(&branch_types.collect::<Vec<_>>(), enclosing);
     }
 
     // Branches of one union that differ only in namespace use their full names.
@@ -113,7 +115,7 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
         let fields = groups.iter().map(|(name, types)| {
             let (schema, branch) = types[0];
             let is_full = ambiguous.contains(branch_names(schema.kind(branch)).0);
-            marked(name, without_union(types, enclosing), BRANCH, if is_full { name } else { "" })
+            marked(name, non_union_column_type(types, enclosing), BRANCH, if is_full { name } else { "" })
         });
         DataType::Struct(fields.collect())
     })
@@ -123,7 +125,8 @@ fn key((schema, id): TypeInSchema<'_>) -> (usize, TypeId) {
     (std::ptr::from_ref(schema) as usize, id)
 }
 
-fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
+/// Returns the common column type of several non-union types, or the string type if they have none.
+fn non_union_column_type(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let mut items = Vec::new();
     let mut values = Vec::new();
     let mut records = Vec::new();
@@ -139,6 +142,7 @@ fn without_union(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataTyp
         }
     }
 
+    // A list adds one level of Arrow nesting, and a map adds two.
     if !items.is_empty() {
         kinds.push(enclosing.inside(1, |enclosing| list(kind_of(&items, enclosing))));
     }

@@ -19,8 +19,10 @@ use crate::avro::wire::{long, put_decimal};
 use crate::texts::{decimal, nanos};
 
 impl Writer<'_> {
+    /// Writes a scalar as the type of `node`, converting it if the coercion mode allows. Returns `None` if the value
+    /// does not fit.
     pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
-        let converts = self.coercion == TypeCoercion::Exact;
+        let allows_conversion = self.coercion == TypeCoercion::Exact;
         match (&node.kind, datum) {
             (Type::Text, Datum::Text(_)) | (Type::Null, Datum::Null) | (Type::Bool, Datum::Bool(_))
                 if self.schema_type == Json =>
@@ -31,8 +33,10 @@ impl Writer<'_> {
             (Type::Int(min, max), _) => {
                 let number = match datum {
                     Datum::Int(number) => number,
-                    Datum::Float(number) if converts && number.fract() == 0.0 && number.abs() < 1e30 => number as i128,
-                    Datum::Digits(digits) if converts => number::integer(digits.as_bytes())?,
+                    Datum::Float(number) if allows_conversion && number.fract() == 0.0 && number.abs() < 1e30 => {
+                        number as i128
+                    }
+                    Datum::Digits(digits) if allows_conversion => number::integer(digits.as_bytes())?,
                     _ => return None,
                 };
                 (*min..=*max).contains(&number).then(|| self.integer(node, number))?;
@@ -64,12 +68,13 @@ impl Writer<'_> {
             (Type::Decimal(precision, scale, size), _) => {
                 let digits = match datum {
                     Datum::Digits(digits) => digits.to_owned(),
-                    Datum::Text(digits) if converts => digits.to_owned(),
-                    Datum::Int(number) if converts => number.to_string(),
-                    Datum::Float(number) if converts => format!("{number:e}"),
+                    Datum::Text(digits) if allows_conversion => digits.to_owned(),
+                    Datum::Int(number) if allows_conversion => number.to_string(),
+                    Datum::Float(number) if allows_conversion => format!("{number:e}"),
                     _ => return None,
                 };
 
+                // A 256-bit decimal holds at most 76 digits.
                 let digits = NumberParts::parse(digits.as_bytes())?.scaled(*scale, (*precision).min(76))?;
                 let bytes = i256::from_string(&digits)?.to_be_bytes();
                 match self.schema_type {
@@ -78,8 +83,9 @@ impl Writer<'_> {
                 }
             }
             (Type::Bytes(size), Datum::Bytes(bytes)) => self.bytes(*size, bytes)?,
-            _ if !converts => return None,
+            _ if !allows_conversion => return None,
             (Type::Bytes(size), Datum::Uuid(bytes)) => self.bytes(*size, bytes)?,
+            // Bytes in JSON are hexadecimal strings.
             (Type::Bytes(size), Datum::Text(text)) if self.is_from_json => {
                 let digit = |digit: u8| char::from(digit).to_digit(16);
                 let byte = |pair: &[u8]| Some((digit(pair[0])? * 16 + digit(*pair.get(1)?)?) as u8);
@@ -155,6 +161,7 @@ impl Writer<'_> {
         match datum {
             Datum::Float(number) => (self.coercion != TypeCoercion::SchemaOrigin || !number.is_nan()).then_some(number),
             Datum::Int(number) if self.coercion != TypeCoercion::Own => {
+                // The cast back saturates, so `i128::MAX` would appear to round-trip although it is rounded.
                 Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
             }
             Datum::Digits(digits) if self.is_from_json => number::exact(digits.as_bytes()),
@@ -220,6 +227,7 @@ impl Writer<'_> {
             _ => return None,
         };
 
+        // Reject a value that is finer than the field's unit, rather than truncate it.
         if nanos % unit_nanos != 0 {
             return None;
         }
@@ -231,6 +239,7 @@ impl Writer<'_> {
                 // In Protobuf, a timestamp's nanoseconds are never negative, while a duration's have the sign of its
                 // seconds.
                 let seconds = if let Timestamp(..) = kind { nanos.div_euclid(SECOND) } else { nanos / SECOND };
+                // Field 1 is `seconds`, and field 2 is `nanos`.
                 put_number(self.out, 1, i64::try_from(seconds).ok()? as u64);
                 put_number(self.out, 2, (nanos - seconds * SECOND) as u64);
             }

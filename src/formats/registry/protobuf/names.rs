@@ -50,6 +50,7 @@ impl ProtoSchema {
     /// # Errors
     /// Fails on a syntax error, reported with its line number, or on a missing import or type.
     pub fn parse(text: &str, references: &[(&str, &str)]) -> Result<ProtoSchema, SchemaParseError> {
+        // Load the imports breadth first. The root file comes first, and has no path.
         let mut files = vec![(String::new(), parse(text)?)];
         let mut next_file = 0;
         while let Some((_, file)) = files.get(next_file) {
@@ -85,6 +86,7 @@ impl ProtoSchema {
             )));
         }
 
+        // Keep the root file as written, before map entry messages are converted to `map` fields.
         let written = files[0].1.clone();
         for (_, file) in &mut files {
             file.messages.iter_mut().for_each(find_all_maps);
@@ -93,7 +95,7 @@ impl ProtoSchema {
         let mut types = HashMap::new();
         for (index, (_, file)) in files.iter().enumerate() {
             let mut path = Vec::new();
-            collect(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
+            index_types(&mut types, index, &file.package, &file.messages, &file.enums, &mut path);
         }
 
         let mut schema = ProtoSchema { files, types, root_as_written: written, extension_fields: HashMap::new() };
@@ -107,6 +109,8 @@ impl ProtoSchema {
         Ok(schema)
     }
 
+    /// Collects the extension fields declared in `scope` and its nested messages into `added`, keyed by the full name
+    /// of the message that they extend.
     fn add_extensions(
         &self,
         added: &mut HashMap<String, Vec<Field>>,
@@ -229,7 +233,7 @@ impl ProtoSchema {
         schema.files[0].1.messages.iter_mut().for_each(entries_last);
         schema.types.retain(|_, place| place.file > 0);
         let file = &schema.files[0].1;
-        collect(&mut schema.types, 0, &file.package, &file.messages, &file.enums, &mut Vec::new());
+        index_types(&mut schema.types, 0, &file.package, &file.messages, &file.enums, &mut Vec::new());
         schema.descriptor()
     }
 
@@ -280,6 +284,7 @@ impl ProtoSchema {
             return self.types.get_key_value(full).map(|(name, _)| name.as_str());
         }
 
+        // As `protoc` does, search from the innermost scope outwards.
         let mut scope = scope;
         loop {
             let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
@@ -443,7 +448,9 @@ fn parse(text: &str) -> Result<ProtoFile, SchemaParseError> {
     }
 }
 
-fn collect(
+/// Indexes `messages` and `enums` by full name, recursively. `path` contains the indexes of the enclosing messages. The
+/// first definition of a name wins.
+fn index_types(
     types: &mut HashMap<String, Location>,
     file: usize,
     scope: &str,
@@ -463,7 +470,7 @@ fn collect(
         let name = full(scope, &message.name);
         types.entry(name.clone()).or_insert_with(|| Location { file, path: path_to(path, index), is_enum: false });
         path.push(index);
-        collect(types, file, &name, &message.messages, &message.enums, path);
+        index_types(types, file, &name, &message.messages, &message.enums, path);
         path.pop();
     }
 }

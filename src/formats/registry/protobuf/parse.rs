@@ -76,7 +76,7 @@ impl Parser {
         is_next
     }
 
-    fn sign(&mut self, sign: char) -> Result<(), String> {
+    fn expect_sign(&mut self, sign: char) -> Result<(), String> {
         match self.next()? {
             TokenKind::Sign(next) if next == sign => Ok(()),
             other => Err(format!("expected {sign:?}, found {}", shown(&other))),
@@ -108,6 +108,7 @@ impl Parser {
         String::from_utf8(self.text()?).map_err(|_| "a string is not UTF-8".to_owned())
     }
 
+    /// Parses a decimal, hexadecimal (`0x`) or octal (leading `0`) integer, with an optional minus sign.
     fn integer(&mut self) -> Result<i32, String> {
         let sign = if self.eat_sign('-') { "-" } else { "" };
         match self.next()? {
@@ -127,17 +128,17 @@ impl Parser {
     fn file(&mut self) -> Result<ProtoFile, String> {
         let mut file = ProtoFile::default();
         if self.eat_word("syntax") {
-            self.sign('=')?;
+            self.expect_sign('=')?;
             file.syntax = match self.utf8()?.as_str() {
                 "proto2" => Syntax::Proto2,
                 "proto3" => Syntax::Proto3,
                 other => return Err(format!("syntax is {other:?}: it must be \"proto2\" or \"proto3\"")),
             };
-            self.sign(';')?;
+            self.expect_sign(';')?;
         } else if self.eat_word("edition") {
-            self.sign('=')?;
+            self.expect_sign('=')?;
             file.syntax = Syntax::Edition(self.utf8()?);
-            self.sign(';')?;
+            self.expect_sign(';')?;
         }
         self.is_proto3 = file.syntax == Syntax::Proto3;
         self.is_edition = matches!(file.syntax, Syntax::Edition(_));
@@ -151,7 +152,7 @@ impl Parser {
             match self.word()?.as_str() {
                 "package" => {
                     file.package = self.word()?;
-                    self.sign(';')?;
+                    self.expect_sign(';')?;
                 }
                 "import" => {
                     let kind = match (self.eat_word("public"), self.eat_word("weak")) {
@@ -164,7 +165,7 @@ impl Parser {
                         }
                     };
                     file.imports.push(Import { path: self.utf8()?, kind });
-                    self.sign(';')?;
+                    self.expect_sign(';')?;
                 }
                 "option" => file.options.push(self.option_line()?),
                 "message" => file.messages.push(self.message(doc, 0)?),
@@ -195,10 +196,11 @@ impl Parser {
 
     fn option_line(&mut self) -> Result<ProtoOption, String> {
         let option = self.option()?;
-        self.sign(';')?;
+        self.expect_sign(';')?;
         Ok(option)
     }
 
+    /// Parses `name = value`, where parentheses in the name mark a custom option.
     fn option(&mut self) -> Result<ProtoOption, String> {
         let mut name = String::new();
         loop {
@@ -207,7 +209,7 @@ impl Parser {
                 TokenKind::Sign('(') => {
                     name.push('(');
                     name.push_str(&self.word()?);
-                    self.sign(')')?;
+                    self.expect_sign(')')?;
                     name.push(')');
                 }
                 TokenKind::Sign('=') => break,
@@ -218,6 +220,7 @@ impl Parser {
         Ok(ProtoOption { name, value: self.constant()? })
     }
 
+    /// Parses an option's value. A message literal is kept as text, with its tokens separated by spaces.
     fn constant(&mut self) -> Result<Constant, String> {
         let sign = if self.eat_sign('-') { "-" } else { "" };
         match self.peek() {
@@ -259,7 +262,7 @@ impl Parser {
                 if self.eat_sign(']') {
                     break;
                 }
-                self.sign(',')?;
+                self.expect_sign(',')?;
             }
         }
         Ok(options)
@@ -276,7 +279,7 @@ impl Parser {
         }
 
         let mut message = Message { name, doc, ..Message::default() };
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -332,7 +335,7 @@ impl Parser {
                     if !options.is_empty() {
                         message.range_options.push((first..message.extension_ranges.len(), options));
                     }
-                    self.sign(';')?;
+                    self.expect_sign(';')?;
                 }
                 _ => {
                     let field = self.field(doc, None, &mut message.messages, depth)?;
@@ -349,7 +352,7 @@ impl Parser {
     fn oneof(&mut self, message: &mut Message, doc: String, depth: usize) -> Result<(), String> {
         let index = message.oneofs.len();
         message.oneofs.push(Oneof { name: self.name()?, doc, options: Vec::new() });
-        self.sign('{')?;
+        self.expect_sign('{')?;
 
         while !self.eat_sign('}') {
             let doc = self.doc();
@@ -394,13 +397,17 @@ impl Parser {
         if word == "group" && matches!(self.peek(), Some(TokenKind::Word(_))) {
             let name = self.name()?;
             // Stored schemas may contain `group Name name = 1;` in an extension, with the message defined separately.
-            let has_body = self.eat_sign('=') || self.name().and_then(|_| self.sign('=')).map(|()| false)?;
+            let has_body = self.eat_sign('=');
+            if !has_body {
+                self.name()?;
+                self.expect_sign('=')?;
+            }
             let number = self.integer()?;
             let options = self.inline_options()?;
             if has_body {
                 messages.push(self.message_body(name.clone(), doc.clone(), depth + 1)?);
             } else {
-                self.sign(';')?;
+                self.expect_sign(';')?;
             }
             let kind = FieldType::Group(name.clone());
             return Ok(Field { name: name.to_lowercase(), number, label, kind, oneof, doc, options });
@@ -411,19 +418,19 @@ impl Parser {
             let is_key = |key: &Scalar| !matches!(key, Scalar::Double | Scalar::Float | Scalar::Bytes);
             let key =
                 Scalar::named(&key).filter(is_key).ok_or_else(|| format!("a map cannot have {key} as its key"))?;
-            self.sign(',')?;
+            self.expect_sign(',')?;
             let value = kind(&self.word()?);
-            self.sign('>')?;
+            self.expect_sign('>')?;
             FieldType::Map(key, Box::new(value))
         } else {
             kind(&word)
         };
 
         let name = self.name()?;
-        self.sign('=')?;
+        self.expect_sign('=')?;
         let number = self.integer()?;
         let options = self.inline_options()?;
-        self.sign(';')?;
+        self.expect_sign(';')?;
 
         if !(1..=MAX_NUMBER).contains(&number) || (19_000..20_000).contains(&number) {
             return Err(format!(
@@ -441,7 +448,7 @@ impl Parser {
     fn extension(&mut self, messages: &mut Vec<Message>, depth: usize) -> Result<Extension, String> {
         let extendee = self.word()?;
         let mut fields = Vec::new();
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if !self.eat_sign(';') {
@@ -468,20 +475,21 @@ impl Parser {
                 _ => ranges.push(self.range()?),
             }
             if !self.eat_sign(',') {
-                return self.sign(';');
+                return self.expect_sign(';');
             }
         }
     }
 
     fn enum_type(&mut self, doc: String) -> Result<Enum, String> {
         let mut enum_def = Enum { name: self.name()?, doc, ..Enum::default() };
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
                 continue;
             }
 
+            // A constant may be named `option` or `reserved`, so look ahead for its equals sign.
             let is_value = self.tokens.get(self.position + 1).map(|token| &token.kind) == Some(&TokenKind::Sign('='));
             if !is_value && self.eat_word("option") {
                 enum_def.options.push(self.option_line()?);
@@ -489,10 +497,10 @@ impl Parser {
                 self.reserved(&mut enum_def.reserved, &mut enum_def.reserved_names)?;
             } else {
                 let name = self.name()?;
-                self.sign('=')?;
+                self.expect_sign('=')?;
                 let number = self.integer()?;
                 let options = self.inline_options()?;
-                self.sign(';')?;
+                self.expect_sign(';')?;
                 let doc = self.with_trailing(doc);
                 enum_def.values.push(EnumValue { name, number, doc, options });
             }
@@ -511,7 +519,7 @@ impl Parser {
 
     fn service(&mut self, doc: String) -> Result<Service, String> {
         let mut service = Service { name: self.name()?, doc, ..Service::default() };
-        self.sign('{')?;
+        self.expect_sign('{')?;
         while !self.eat_sign('}') {
             let doc = self.doc();
             if self.eat_sign(';') {
@@ -534,12 +542,12 @@ impl Parser {
             method.response = self.method_message()?;
 
             if !self.eat_sign(';') {
-                self.sign('{')?;
+                self.expect_sign('{')?;
                 while !self.eat_sign('}') {
                     if self.eat_word("option") {
                         method.options.push(self.option_line()?);
                     } else {
-                        self.sign(';')?;
+                        self.expect_sign(';')?;
                     }
                 }
             }
@@ -550,13 +558,13 @@ impl Parser {
     }
 
     fn method_message(&mut self) -> Result<MethodMessage, String> {
-        self.sign('(')?;
+        self.expect_sign('(')?;
         let mut name = self.word()?;
         let is_stream = name == "stream" && self.peek() != Some(&TokenKind::Sign(')'));
         if is_stream {
             name = self.word()?;
         }
-        self.sign(')')?;
+        self.expect_sign(')')?;
         Ok(MethodMessage { type_name: name, is_stream })
     }
 }

@@ -12,8 +12,8 @@ use strandline_record::{
 
 use super::super::Failure;
 use super::super::output::counted;
-use super::fields::{Fields, Value};
-use super::{Depth, Findings, offset_in_name};
+use super::fields::{Fields, NO_PREFIX, Value};
+use super::{DumpOptions, Findings, offset_in_name};
 
 /// Maximum decompressed size of one batch's records, in bytes.
 const MAX_BODY: usize = 256 << 20;
@@ -68,6 +68,7 @@ impl Segment {
                 self.current_position = Some(position);
                 self.position += batch.size_in_bytes() as u64;
             }
+            // The next batch boundary is unknown, so treat this position as the end of the file.
             Err(_) => self.len = self.position,
         }
         Ok(Some((position, batch)))
@@ -117,12 +118,17 @@ impl Segment {
 }
 
 /// Prints and checks a segment.
-pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
+pub(super) fn dump(
+    path: &Path,
+    options: DumpOptions,
+    fields: &mut Fields<'_>,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
     let base = offset_in_name(path);
     if let Some(offset) = base {
         let is_snapshot = path.extension().is_some_and(|end| end == "checkpoint");
         let label = if is_snapshot { "Snapshot end offset" } else { "Log starting offset" };
-        fields.begin("segment", "")?;
+        fields.begin("segment", NO_PREFIX)?;
         fields.add(if fields.is_json() { "startOffset" } else { label }, Value::Int(offset))?;
         fields.end()?;
     }
@@ -130,11 +136,12 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
     let mut check = OffsetOrderCheck::new(base);
     let mut batches = 0u64;
     let mut records = 0u64;
-    let mut segment = Segment::open(path, depth.max_bytes)?;
+    let mut segment = Segment::open(path, options.max_bytes)?;
     while let Some((position, batch)) = segment.next()? {
         let batch = match batch {
             Ok(batch) => batch,
-            Err(_) if depth.max_bytes.is_some() => break,
+            // The byte limit may fall in the middle of a batch, which is not damage.
+            Err(_) if options.max_bytes.is_some() => break,
             Err(error) => {
                 let remaining = std::fs::metadata(path)?.len().saturating_sub(position);
                 let problem = format!("found {remaining} invalid bytes at the end, from position {position}: {error}");
@@ -146,21 +153,21 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
         batches += 1;
         let crc = batch.verify_crc();
         show_batch(&batch, position, crc.is_ok(), fields)?;
-        check.check_batch(&batch, depth.shows_records, position, findings);
+        check.check_batch(&batch, options.shows_records, position, findings);
 
         if let Err(error) = crc {
             findings.problems.push(format!("at position {position}: {error}"));
-        } else if !depth.shows_records {
+        } else if !options.shows_records {
             records += u64::from(batch.record_count().max(0).unsigned_abs());
         } else {
             match batch.body(MAX_BODY) {
-                Ok(body) => records += dump_records(&body, position, depth, &mut check, fields, findings)?,
+                Ok(body) => records += dump_records(&body, position, options, &mut check, fields, findings)?,
                 Err(error) => findings.problems.push(format!("at position {position}: {error}")),
             }
         }
     }
 
-    if depth.shows_records {
+    if options.shows_records {
         check.finish(findings);
     }
     findings.summary = match check.first {
@@ -178,7 +185,7 @@ pub(super) fn dump(path: &Path, depth: Depth, fields: &mut Fields<'_>, findings:
 fn dump_records(
     body: &DecompressedBatch<'_>,
     position: u64,
-    depth: Depth,
+    options: DumpOptions,
     check: &mut OffsetOrderCheck,
     fields: &mut Fields<'_>,
     findings: &mut Findings,
@@ -192,7 +199,7 @@ fn dump_records(
                 count += 1;
                 max_timestamp = max_timestamp.max(record.timestamp);
                 check.check_record(record.offset, position, findings);
-                show_record(&batch, &record, depth, fields)?;
+                show_record(&batch, &record, options, fields)?;
             }
             Err(error) => findings.problems.push(format!("at position {position}: {error}")),
         }
@@ -209,7 +216,7 @@ fn dump_records(
 
 fn show_batch(batch: &Batch<'_>, position: u64, is_valid: bool, fields: &mut Fields<'_>) -> Result<(), Failure> {
     let codec = batch.codec().map_or("unknown", |codec| codec.name());
-    fields.begin("batch", "")?;
+    fields.begin("batch", NO_PREFIX)?;
     for (name, value) in [
         ("baseOffset", Value::Int(batch.base_offset())),
         ("lastOffset", Value::Int(batch.last_offset())),
@@ -238,13 +245,14 @@ fn show_batch(batch: &Batch<'_>, position: u64, is_valid: bool, fields: &mut Fie
 fn show_record(
     batch: &Batch<'_>,
     record: &RecordView<'_>,
-    depth: Depth,
+    options: DumpOptions,
     fields: &mut Fields<'_>,
 ) -> Result<(), Failure> {
     let size = |bytes: Option<&[u8]>| Value::Int(bytes.map_or(-1, |bytes| bytes.len() as i64));
     fields.begin("record", "| ")?;
-    if depth.shows_metadata {
+    if options.shows_metadata {
         let sequence = match batch.base_sequence() {
+            // A producer that is not idempotent writes no sequence numbers.
             base if base < 0 => -1,
             base => increment_sequence(base, (record.offset - batch.base_offset()) as i32),
         };
@@ -260,7 +268,7 @@ fn show_record(
         }
     }
 
-    if depth.shows_data && !batch.is_control() {
+    if options.shows_data && !batch.is_control() {
         if let Some(key) = record.key {
             fields.add("key", Value::Bytes(key))?;
         }
@@ -315,8 +323,8 @@ impl OffsetOrderCheck {
         OffsetOrderCheck { end: base.unwrap_or(0) - 1, last: None, first: None, gaps: 0, first_gap: None }
     }
 
-    /// Checks a batch's offsets. Set `records` if its records will then be checked individually.
-    fn check_batch(&mut self, batch: &Batch<'_>, records: bool, position: u64, findings: &mut Findings) {
+    /// Checks a batch's offsets. Set `checks_records` if its records will then be checked individually.
+    fn check_batch(&mut self, batch: &Batch<'_>, checks_records: bool, position: u64, findings: &mut Findings) {
         let base = batch.base_offset();
         let last = batch.last_offset();
         if base <= self.end {
@@ -328,8 +336,8 @@ impl OffsetOrderCheck {
 
         self.end = last;
         self.first = self.first.or(Some(base));
-        if !records {
-            self.follow(base);
+        if !checks_records {
+            self.note_gap_before(base);
             self.last = Some(last);
         }
     }
@@ -338,11 +346,11 @@ impl OffsetOrderCheck {
         if self.last.is_some_and(|last| offset <= last) {
             findings.problems.push(format!("at position {position}: offset {offset} does not ascend"));
         }
-        self.follow(offset);
+        self.note_gap_before(offset);
         self.last = Some(offset);
     }
 
-    fn follow(&mut self, next: Offset) {
+    fn note_gap_before(&mut self, next: Offset) {
         if let Some(last) = self.last.filter(|last| next > last + 1) {
             self.gaps += 1;
             self.first_gap = self.first_gap.or(Some((last, next)));

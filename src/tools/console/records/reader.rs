@@ -70,7 +70,7 @@ impl PartitionScan {
         PartitionScan { partition, start, end, loaded: VecDeque::new(), backward_step: FIRST_STEP }
     }
 
-    fn is_empty(&self) -> bool {
+    fn needs_loading(&self) -> bool {
         self.loaded.is_empty() && self.start < self.end
     }
 }
@@ -135,11 +135,12 @@ impl Reader {
         let mut records = Vec::new();
         let mut is_past_deadline = false;
         while records.len() < max_records {
-            if self.scans.iter().any(PartitionScan::is_empty) {
+            // The partitions are merged by timestamp, which requires the next record of every unfinished partition.
+            if self.scans.iter().any(PartitionScan::needs_loading) {
                 if is_past_deadline {
                     break;
                 }
-                let empty = self.scans.iter_mut().filter(|scan| scan.is_empty());
+                let empty = self.scans.iter_mut().filter(|scan| scan.needs_loading());
                 self.context.load(empty.collect(), self.order).await?;
                 is_past_deadline = self.context.network.connector().clock.monotonic() >= deadline;
                 continue;
@@ -274,6 +275,7 @@ impl Chunk {
                     continue;
                 }
 
+                // A record that does not match is still listed, without content, so that the cursor advances past it.
                 let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
                 chunk.items.push(Item { offset: record.offset, timestamp: record.timestamp, record: shown });
             }

@@ -29,6 +29,7 @@ pub(crate) fn prepare_rebalance(group: &mut ClassicGroup, cx: &mut ClassicGroupC
     let is_first = group.state == ClassicGroupState::Empty;
     group.transition(ClassicGroupState::PreparingRebalance, cx.now);
     if is_first {
+        // Delay an empty group's rebalance, so that members that start together join the same generation.
         begin_initial_wait(group, cx);
     } else if group.has_all_joined() {
         complete_join(group, cx);
@@ -55,6 +56,7 @@ pub(crate) fn on_join_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
         return;
     }
 
+    // Extend the delay of the first rebalance while members keep arriving, until its time budget is used up.
     if let Some(wait) = &mut group.initial_wait
         && wait.member_added
         && wait.remaining_ms != 0
@@ -82,7 +84,7 @@ fn complete_join(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
         .collect();
     for member_id in absent_ids {
         group.remove(&member_id);
-        cx.forget_session(group, &member_id);
+        cx.cancel_session_timer(group, &member_id);
     }
 
     if !group.members.is_empty() && !group.elect_joined_leader() {
@@ -116,7 +118,7 @@ fn complete_join(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>) {
                 cx.reply(token, reply);
             }
         }
-        cx.expect_heartbeat(group, &member_id);
+        cx.restart_session_timer(group, &member_id);
         group.pending_sync.insert(member_id);
     }
 
@@ -132,7 +134,7 @@ pub(crate) fn on_sync_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroupCon
 
     for member_id in std::mem::take(&mut group.pending_sync) {
         group.remove(&member_id);
-        cx.forget_session(group, &member_id);
+        cx.cancel_session_timer(group, &member_id);
     }
     prepare_rebalance(group, cx);
 }
@@ -157,7 +159,7 @@ pub(crate) fn on_session_timeout(group: &mut ClassicGroup, cx: &mut ClassicGroup
 
 /// Removes a member, and fails its waiting requests with UNKNOWN_MEMBER_ID.
 pub(super) fn remove_member(group: &mut ClassicGroup, cx: &mut ClassicGroupContext<'_>, member_id: &str) {
-    cx.forget_session(group, member_id);
+    cx.cancel_session_timer(group, member_id);
     let Some(member) = group.remove(member_id) else { return };
     if let Some(token) = member.awaiting_join {
         cx.reply(token, JoinGroupReply::error("", ErrorCode::UNKNOWN_MEMBER_ID));

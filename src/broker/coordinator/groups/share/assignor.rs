@@ -34,6 +34,7 @@ pub fn assign(
     assign_up_to(MAX_PARTITIONS_PER_MEMBER, members, partitions)
 }
 
+/// Assigns the partitions to their subscribers. `max_per_member` limits how widely partitions are shared.
 fn assign_up_to(
     max_per_member: usize,
     members: &BTreeMap<String, ShareAssignorMember>,
@@ -45,6 +46,7 @@ fn assign_up_to(
     let mut topics = members.values().map(|member| &member.topics);
     let first = topics.next();
     let has_uniform_subscriptions = topics.all(|topics| Some(topics) == first);
+    // A pool is a set of partitions that are balanced together. If subscriptions differ, each topic is its own pool.
     let pools: Vec<Vec<(Uuid, i32)>> = if has_uniform_subscriptions {
         vec![flatten_partitions(partitions.iter())]
     } else {
@@ -68,6 +70,8 @@ fn flatten_partitions<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i
     topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition))).collect()
 }
 
+/// Spreads the partitions in `pool` evenly over `readers`, and returns pairs of member ID and partition. Several
+/// members may share a partition.
 fn assign_pool<'a>(
     max_per_member: usize,
     readers: &[(&'a String, &ShareAssignorMember)],
@@ -77,17 +81,18 @@ fn assign_pool<'a>(
         return Vec::new();
     }
 
+    // Share each partition as widely as `max_per_member` allows, and at least enough to give every member a partition.
     let members_per_partition =
         (readers.len() * max_per_member / pool.len()).min(readers.len()).max(readers.len().div_ceil(pool.len()));
     let slots = pool.len() * members_per_partition;
     let base_quota = slots / readers.len();
-    let with_one_more = slots % readers.len();
+    let remainder = slots % readers.len();
 
     let mut member_counts: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
     let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
-    // Members keep their partitions up to their quota. The first `with_one_more` members to exceed it may keep one
+    // Members keep their partitions up to their quota. The first `remainder` members to exceed it may keep one
     // extra.
-    let mut extra_slots = with_one_more;
+    let mut extra_slots = remainder;
     for (held, (_, reader)) in held.iter_mut().zip(readers) {
         for partition in flatten_partitions(reader.previous_assignment.iter()) {
             let Some(count) = member_counts.get_mut(&partition).filter(|count| **count < members_per_partition) else {

@@ -93,7 +93,7 @@ impl ShareGroup {
     }
 
     /// Returns whether share state is being initialized or deleted for any topic that the member subscribes to.
-    pub fn waits_for_states(&self, member_id: &str) -> bool {
+    pub fn awaits_share_state(&self, member_id: &str) -> bool {
         let Some(member) = self.members.get(member_id) else { return false };
         let topics = self.topics_of(member);
         topics.iter().any(|topic| {
@@ -225,6 +225,7 @@ impl ShareGroupChange {
         };
         let readers: BTreeMap<String, ShareAssignorMember> = self.group.members.iter().map(reader).collect();
 
+        // A partition can only be assigned once the share coordinator has initialized its state.
         let states = &self.group.state_partitions;
         let with_state = states.initialized.iter().filter(|(topic, _)| !states.deleting.contains_key(topic));
         let partitions = with_state.map(|(topic, (_, partitions))| (*topic, partitions.clone())).collect();

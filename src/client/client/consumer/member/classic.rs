@@ -53,7 +53,7 @@ enum RebalanceProgress {
     /// A request is awaiting its response.
     Requested { stage: RebalanceStage, ticket: u64, is_sent: bool },
     /// JoinGroup is retried at this time.
-    Again(Duration),
+    RetryJoinAt(Duration),
     /// The next poll returns this assignment.
     Assigned(Vec<TopicPartition>),
 }
@@ -158,16 +158,17 @@ impl ClassicMember {
             self.begin_leaving("no poll for max.poll.interval.ms", now);
             self.end_membership(MemberRemovalReason::NotPolled);
         }
-        if matches!(self.rebalance, RebalanceProgress::Again(at) if at <= now) {
+        if matches!(self.rebalance, RebalanceProgress::RetryJoinAt(at) if at <= now) {
             self.join();
         }
+        // Heartbeats need a generation, and only one may be in flight.
         if self.generation >= 0 && self.heartbeat_ticket.is_none() && self.next_heartbeat_at <= now {
             self.send_heartbeat(now);
         }
         self.send_pending_leaves(now);
 
         let heartbeat_at = (self.generation >= 0 && self.heartbeat_ticket.is_none()).then_some(self.next_heartbeat_at);
-        let join_at = if let RebalanceProgress::Again(at) = self.rebalance { Some(at) } else { None };
+        let join_at = if let RebalanceProgress::RetryJoinAt(at) = self.rebalance { Some(at) } else { None };
         let poll_deadline = if self.is_active() { self.common.poll_deadline(now) } else { None };
         let waiting = self.pending_leaves.iter().filter(|leave| leave.ticket.is_none() && leave.member_id.is_ok());
         let leave_at = waiting.map(|leave| leave.next_attempt_at).min();
@@ -236,6 +237,7 @@ impl ClassicMember {
     fn on_join_response(&mut self, response: &JoinGroupResponse, now: Duration) {
         match response.error_code {
             ErrorCode::NONE => {}
+            // The coordinator assigns a member id in the first response, and expects a second join with it (KIP-394).
             ErrorCode::MEMBER_ID_REQUIRED => {
                 self.member_id = response.member_id.to_string();
                 return self.join();
@@ -307,6 +309,7 @@ impl ClassicMember {
         match code {
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
+                // Lost partitions must be reported by a poll before the member rejoins.
                 if !self.is_assignment_lost {
                     self.join_again(now);
                 }
@@ -327,12 +330,12 @@ impl ClassicMember {
     /// Schedules another JoinGroup: immediately after the first failure, and with backoff after that.
     fn join_again(&mut self, now: Duration) {
         self.join_failures += 1;
-        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.join_failures - 1));
+        self.rebalance = RebalanceProgress::RetryJoinAt(now + self.common.settings.backoff(self.join_failures - 1));
     }
 
     fn join_later(&mut self, now: Duration) {
         self.join_failures += 1;
-        self.rebalance = RebalanceProgress::Again(now + self.common.settings.backoff(self.join_failures));
+        self.rebalance = RebalanceProgress::RetryJoinAt(now + self.common.settings.backoff(self.join_failures));
     }
 
     /// Stores an error for the next poll to return. The poll after that rejoins the group.
@@ -381,6 +384,7 @@ impl ClassicMember {
             Some(ErrorCode::ILLEGAL_GENERATION) if is_joining && !self.has_stale_generation => {
                 self.has_stale_generation = true
             }
+            // After a second such heartbeat, assume that the response was lost.
             Some(ErrorCode::ILLEGAL_GENERATION) if is_joining => self.join(),
             Some(code @ (ErrorCode::ILLEGAL_GENERATION | ErrorCode::UNKNOWN_MEMBER_ID)) => {
                 self.end_membership(MemberRemovalReason::ByCoordinator(code));
@@ -439,7 +443,7 @@ impl ClassicMember {
     }
 
     /// Returns whether the leader's assignment is outdated because a topic's partition count has changed.
-    fn is_outdated(&self, view: &MetadataSnapshot) -> bool {
+    fn has_partition_count_changed(&self, view: &MetadataSnapshot) -> bool {
         let Some(counts) = &self.partition_counts else { return false };
         let count = |topic: &String| view.topics.get(topic.as_str()).map(|topic| topic.partitions.len());
         counts.keys().chain(&self.topics).any(|topic| {
@@ -453,6 +457,7 @@ impl ClassicMember {
         if self.common.settings.instance_id.is_some() {
             return;
         }
+        // Without an id, wait for the response to the JoinGroup in flight: `Err` holds that request's ticket.
         let member_id = match self.rebalance {
             _ if !self.member_id.is_empty() => Ok(self.member_id.clone()),
             RebalanceProgress::Requested { stage: RebalanceStage::Join, ticket, is_sent: true } => Err(ticket),
@@ -492,6 +497,7 @@ impl ClassicMember {
                 leave.member_id = Ok(response.member_id.to_string());
                 response.member_id.is_empty()
             }
+            // The JoinGroup failed, so there is no member id to leave with.
             _ if leave.member_id.is_err() => true,
             Ok(response) => !response.code().retriable(),
             Err(error) => !error.retriable(),
@@ -516,6 +522,7 @@ impl GroupMembership for ClassicMember {
         now: Duration,
     ) -> GroupMemberEffects {
         self.common.poll_timer = PollTimer::Now;
+        // The previous poll reported these as revoked, so the caller has had a chance to commit them.
         for name in std::mem::take(&mut self.revoked) {
             self.owned.remove(&name);
         }
@@ -532,7 +539,9 @@ impl GroupMembership for ClassicMember {
         }
 
         let Some(topics) = topics else { return self.run_timers(now) };
-        if matches!(self.rebalance, RebalanceProgress::Settled) && (*topics != self.topics || self.is_outdated(view)) {
+        if matches!(self.rebalance, RebalanceProgress::Settled)
+            && (*topics != self.topics || self.has_partition_count_changed(view))
+        {
             self.rebalance = RebalanceProgress::Due;
         }
 
@@ -574,6 +583,7 @@ impl GroupMembership for ClassicMember {
         let RebalanceProgress::Requested { stage, ticket: current, .. } = self.rebalance else {
             return self.run_timers(now);
         };
+        // Ignore the response to a request that has been superseded.
         if current != ticket {
             return self.run_timers(now);
         }
@@ -628,8 +638,11 @@ impl GroupMembership for ClassicMember {
         error: ClientError,
         now: Duration,
     ) -> (CommitErrorAction, GroupMemberEffects) {
-        let is_kept = |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
-        let keeps_all = !self.is_assignment_lost && partitions.iter().all(is_kept);
+        // A commit may be repeated only if the member has owned all of its partitions since the commit's generation.
+        // Otherwise it could overwrite another member's progress.
+        let is_still_owned =
+            |name: &&TopicPartition| self.owned.get(name).is_some_and(|since| *since <= committer.generation);
+        let still_owns_all = !self.is_assignment_lost && partitions.iter().all(is_still_owned);
         let is_current = committer.member_id == self.commit_member_id && committer.generation == self.commit_generation;
         let stage = if let RebalanceProgress::Requested { stage, .. } = self.rebalance { Some(stage) } else { None };
 
@@ -640,10 +653,13 @@ impl GroupMembership for ClassicMember {
                 Some(error) => CommitErrorAction::Refused(error),
                 // The member has yet to join.
                 None if committer.generation < 0 => CommitErrorAction::Refused(error),
-                None if !is_current && keeps_all => CommitErrorAction::Repeat(self.committer()),
+                None if !is_current && still_owns_all => CommitErrorAction::Repeat(self.committer()),
                 None if !is_current => CommitErrorAction::Refused(offsets::with_commit_advice(error)),
                 // The JoinGroup response that carries the new generation is still in flight.
-                None if keeps_all && stage == Some(RebalanceStage::Join) && code == ErrorCode::ILLEGAL_GENERATION => {
+                None if still_owns_all
+                    && stage == Some(RebalanceStage::Join)
+                    && code == ErrorCode::ILLEGAL_GENERATION =>
+                {
                     CommitErrorAction::RepeatLater
                 }
                 None => {
@@ -651,7 +667,9 @@ impl GroupMembership for ClassicMember {
                     CommitErrorAction::Refused(offsets::with_commit_advice(error))
                 }
             },
-            Some(ErrorCode::REBALANCE_IN_PROGRESS) if keeps_all && stage.is_some() => CommitErrorAction::RepeatLater,
+            Some(ErrorCode::REBALANCE_IN_PROGRESS) if still_owns_all && stage.is_some() => {
+                CommitErrorAction::RepeatLater
+            }
             Some(ErrorCode::REBALANCE_IN_PROGRESS) => {
                 if matches!(self.rebalance, RebalanceProgress::Settled) {
                     self.rebalance = RebalanceProgress::Due;
