@@ -196,11 +196,13 @@ def election_table(results: Results) -> str:
 
 def outage_table(results: Results, layout: str, role: str) -> str:
     """Return the outage of each client's producer or consumer."""
+    # Idempotence is a producer setting.
+    clients = {client: title for client, title in CLIENTS.items() if role == "producer" or client != "idempotent"}
     rows = []
     for fault in measured(results, FAILURES):
-        cells = [comparison(results, fault, f"{client} {layout} {role}") for client in CLIENTS]
+        cells = [comparison(results, fault, f"{client} {layout} {role}") for client in clients]
         rows.append([FAULTS[fault].title, *cells])
-    return table([f"{role.capitalize()} outage (s)", *(f"{title} client" for title in CLIENTS.values())], rows)
+    return table([f"{role.capitalize()} outage (s)", *(f"{title} client" for title in clients.values())], rows)
 
 
 def slowdown_table(results: Results, title: str, figure: str, infinite: str) -> str:

@@ -53,7 +53,7 @@ def consume_with_strandline(bootstrap: str, topic: str) -> None:
         report("received", topic, message.partition, message.value)
 
 
-def produce_with_librdkafka(bootstrap: str, topic: str, partitions: int) -> None:
+def produce_with_librdkafka(bootstrap: str, topic: str, partitions: int, *, is_idempotent: bool = False) -> None:
     """Run confluent-kafka's producer."""
 
     def on_delivery(error: object, message: confluent_kafka.Message) -> None:
@@ -62,9 +62,10 @@ def produce_with_librdkafka(bootstrap: str, topic: str, partitions: int) -> None
         else:
             report("acknowledged", topic, message.partition(), message.value())
 
-    producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap})
+    producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "enable.idempotence": is_idempotent})
+    name = b"idempotent" if is_idempotent else b"librdkafka"
     for number in itertools.count():
-        value = b"librdkafka-%d" % number
+        value = b"%s-%d" % (name, number)
         for partition in range(partitions):
             report("sent", topic, partition, value)
             producer.produce(topic, value, partition=partition, on_delivery=on_delivery)
@@ -75,9 +76,9 @@ def produce_with_librdkafka(bootstrap: str, topic: str, partitions: int) -> None
             producer.poll(max(remaining, 0.001))
 
 
-def consume_with_librdkafka(bootstrap: str, topic: str) -> None:
+def consume_with_librdkafka(bootstrap: str, topic: str, *, name: str = "librdkafka") -> None:
     """Run confluent-kafka's consumer."""
-    consumer = confluent_kafka.Consumer({"bootstrap.servers": bootstrap, "group.id": f"librdkafka-{topic}"})
+    consumer = confluent_kafka.Consumer({"bootstrap.servers": bootstrap, "group.id": f"{name}-{topic}"})
     consumer.subscribe([topic])
     while True:
         message = consumer.poll(1)
@@ -92,6 +93,10 @@ def consume_with_librdkafka(bootstrap: str, topic: str) -> None:
 CLIENTS = {
     "strandline": (produce_with_strandline, consume_with_strandline),
     "librdkafka": (produce_with_librdkafka, consume_with_librdkafka),
+    "idempotent": (
+        functools.partial(produce_with_librdkafka, is_idempotent=True),
+        functools.partial(consume_with_librdkafka, name="idempotent"),
+    ),
 }
 
 

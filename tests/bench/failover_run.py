@@ -65,7 +65,12 @@ FAULTS = {
     "slow-follower": Fault("Slow follower", "slow-writes", on_follower=True),
     "slow-leader": Fault("Slow leader", "slow-writes"),
 }
-CLIENTS = {"strandline": "Strandline", "librdkafka": "librdkafka", "java": "Java"}
+CLIENTS = {
+    "strandline": "Strandline",
+    "librdkafka": "librdkafka",
+    "idempotent": "Idempotent librdkafka",
+    "java": "Java",
+}
 #: The number of partitions in each client layout's topic. Only partition 0 is measured.
 LAYOUTS = {"one-leader": 1, "all-nodes": 3}
 

@@ -1,4 +1,4 @@
-"""librdkafka clients with default settings, while the surviving brokers tell them that a silent broker was fenced."""
+"""librdkafka producers, while the surviving brokers announce that a silent broker was fenced."""
 
 import json
 from collections import defaultdict
@@ -15,17 +15,18 @@ PRODUCERS = 6
 
 
 class NumberingProducer:
-    """Sends consecutive numbers to every partition, without idempotence."""
+    """Sends consecutive numbers to each of its partitions."""
 
-    def __init__(self, bootstrap: str, name: str) -> None:
+    def __init__(self, name: str, config: dict[str, object], partitions: list[int]) -> None:
         self.name = name
+        self.partitions = partitions
         self.sent = 0
         self.acknowledged: defaultdict[int, int] = defaultdict(int)
         self.errors: list[confluent_kafka.KafkaError] = []
-        self.producer = confluent_kafka.Producer({"bootstrap.servers": bootstrap, "log_level": 0})
+        self.producer = confluent_kafka.Producer(config)
 
     def send(self) -> None:
-        for partition in range(3):
+        for partition in self.partitions:
             value = json.dumps(self.sent)
             self.producer.produce("orders", value, self.name, partition=partition, on_delivery=self.on_delivery)
         self.sent += 1
@@ -38,12 +39,17 @@ class NumberingProducer:
             self.errors.append(error)
 
 
-def test_producers_leave_a_frozen_leader_without_disturbing_healthy_partitions() -> None:
+def test_idempotent_producers_leave_a_frozen_leader_without_disturbing_healthy_partitions() -> None:
     with sl.Cluster(brokers=3, isolation="process") as cluster:
-        admin = AdminClient({"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0})
+        config = {"bootstrap.servers": cluster.bootstrap_servers, "log_level": 0}
+        admin = AdminClient(config)
         topic = NewTopic("orders", 3, replica_assignment=[[0, 1, 2], [1, 2, 0], [2, 0, 1]])
         admin.create_topics([topic])["orders"].result(60)
-        producers = [NumberingProducer(cluster.bootstrap_servers, f"producer-{number}") for number in range(PRODUCERS)]
+
+        idempotent = config | {"enable.idempotence": True}
+        producers = [NumberingProducer(f"idempotent-{number}", idempotent, [0, 1, 2]) for number in range(PRODUCERS)]
+        producers.append(NumberingProducer("default", config, HEALTHY_PARTITIONS))
+        producers.append(NumberingProducer("without-retries", config | {"retries": 0}, HEALTHY_PARTITIONS))
         for producer in producers:
             producer.send()
             assert producer.producer.flush(60) == 0
@@ -54,9 +60,9 @@ def test_producers_leave_a_frozen_leader_without_disturbing_healthy_partitions()
             return sum(producer.acknowledged[SILENT] > 1 for producer in producers)
 
         cluster.broker(SILENT).pause()
-        # librdkafka itself gives up on a request after 60 s. Its metadata requests go to random brokers, so one
-        # producer in 250 is not freed.
-        until(lambda: count_resumed_producers() >= PRODUCERS // 2, "the producers to resume", seconds=45)
+        # librdkafka itself gives up on a request after 60 s. Its metadata requests go to random brokers, so an
+        # occasional producer is not freed sooner.
+        until("the producers resume", lambda: count_resumed_producers() >= PRODUCERS // 2, seconds=45)
         cluster.broker(SILENT).resume()
 
         for producer in producers:

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | the client is librdkafka 2.10 or later | older versions keep waiting for an unlisted broker, and Java stalls |
 //! | it has carried a Produce or Fetch request | librdkafka has a separate connection to its group coordinator, whose loss could cause a rebalance |
-//! | no Produce request had `acks=0` | such a producer cannot tell which of its last requests were executed |
+//! | every batch was idempotent | a request that crosses the close must be retried, and only idempotence rules out `retries=0` and `acks=0` |
 //! | it has returned no metadata since the fencing | otherwise, the client already knows |
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -22,15 +22,15 @@ const MIN_LIBRDKAFKA_VERSION: (u32, u32) = (2, 10);
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionUsage {
     has_carried_records: AtomicBool,
-    has_unacknowledged_writes: AtomicBool,
+    has_non_idempotent_batches: AtomicBool,
     /// The metadata offset of the last Metadata response.
     metadata_offset: AtomicI64,
 }
 
 impl ConnectionUsage {
-    pub(crate) fn note_produce(&self, acks: i16) {
-        if acks == 0 {
-            self.has_unacknowledged_writes.store(true, Ordering::Relaxed);
+    pub(crate) fn note_batch(&self, is_idempotent: bool) {
+        if !is_idempotent {
+            self.has_non_idempotent_batches.store(true, Ordering::Relaxed);
         }
         self.has_carried_records.store(true, Ordering::Relaxed);
     }
@@ -49,7 +49,7 @@ impl Connection {
     pub fn needs_refresh(&self, fencing_offset: Offset) -> bool {
         self.usage.metadata_offset.load(Ordering::Relaxed) < fencing_offset
             && self.usage.has_carried_records.load(Ordering::Relaxed)
-            && !self.usage.has_unacknowledged_writes.load(Ordering::Relaxed)
+            && !self.usage.has_non_idempotent_batches.load(Ordering::Relaxed)
             && self
                 .client_software
                 .get()

@@ -5,8 +5,8 @@
 //! silent broker, which is why they do so several times. They take turns, so that a client never loses all its
 //! connections at once.
 //!
-//! The server closes a connection only between requests, and executes no request that it cannot answer. A retry
-//! therefore neither duplicates nor reorders records.
+//! The server closes a connection only between requests, and executes no request that it cannot answer. The client may
+//! have sent one in the meantime, so only consumers and idempotent producers are disconnected, which always retry.
 //!
 //! | file | content |
 //! |---|---|

@@ -108,7 +108,6 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<ProduceResponse> {
     let acks = request.acks;
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
-    context.connection.usage.note_produce(acks);
     context.count_bytes(PRODUCER_BYTE_RATE, record_bytes(&request));
 
     let (mut responses, pending) = append_request(partitions, context, request).await;
@@ -211,6 +210,7 @@ impl ProduceRequestAppender<'_> {
         let requested = (topic_name.clone(), topic_id, data.index);
         let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
         let sequence = first_batch.and_then(|batch| ProducerSequenceRange::from_batch(&batch));
+        self.context.connection.usage.note_batch(sequence.is_some());
 
         let (response, awaited) = if let Some(appended) = self.append_in_burst(topic, &requested).await {
             appended

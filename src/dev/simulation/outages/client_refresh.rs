@@ -1,4 +1,4 @@
-//! After a silent broker is fenced, the other brokers close their librdkafka connections, but no others.
+//! After a silent broker is fenced, the other brokers disconnect librdkafka's consumers and idempotent producers.
 
 use std::time::Duration;
 
@@ -31,17 +31,18 @@ impl Cluster {
         Client::connect_as(&self.wires, node, "librdkafka", "2.10.0").await
     }
 
-    /// Writes to `node` for 20 s as librdkafka would, and checks that each record is stored once. Returns the time of
-    /// each disconnect.
+    /// Writes to `node` for 15 s as an idempotent librdkafka producer, and checks that no request is executed without
+    /// a response. Returns the time of each disconnect.
     async fn write_as_librdkafka(&self, node: NodeId) -> Vec<Duration> {
         let clock = SystemClock::shared();
         let index = self.partition_led_by(node);
+        let partition = self.brokers[node as usize].broker().open_partition(TOPIC, index).await.unwrap();
         let mut producer = self.connect_librdkafka(node).await;
         let mut disconnects = Vec::new();
         let mut acknowledged = 0;
 
-        while clock.monotonic() < Duration::from_secs(20) {
-            match producer.produce(index, -1).await {
+        while clock.monotonic() < Duration::from_secs(15) {
+            match producer.produce_idempotently(index, acknowledged).await {
                 ErrorCode::NONE => acknowledged += 1,
                 code => {
                     assert_eq!(code, ErrorCode::NETWORK_EXCEPTION);
@@ -49,11 +50,9 @@ impl Cluster {
                     producer = self.connect_librdkafka(node).await;
                 }
             }
-            pass(20).await;
+            pass(100).await;
+            assert_eq!(partition.log_end_offset(), i64::from(acknowledged));
         }
-
-        let partition = self.brokers[node as usize].broker().open_partition(TOPIC, index).await.unwrap();
-        assert_eq!(partition.log_end_offset(), acknowledged);
         disconnects
     }
 
@@ -75,7 +74,7 @@ fn the_survivors_close_librdkafka_connections_eight_times_without_duplicating_a_
         let disconnects = cluster.disconnects_from_survivors().await;
         assert_eq!(disconnects.len(), 8, "{disconnects:?}");
         assert!(disconnects[0] < Duration::from_secs(3), "{disconnects:?}");
-        assert!(disconnects.windows(2).all(|pair| pair[1] - pair[0] > Duration::from_millis(900)), "{disconnects:?}");
+        assert!(disconnects.windows(2).all(|pair| pair[1] - pair[0] > Duration::from_millis(800)), "{disconnects:?}");
 
         cluster.wires.paused.set(&[]);
         cluster
@@ -120,10 +119,10 @@ fn a_connection_stays_open_if_closing_it_is_unsafe_or_useless() {
         let mut consumer = cluster.connect_librdkafka(0).await;
         consumer.fetch(index, 0).await;
         let mut group_member = cluster.connect_librdkafka(0).await;
-        let mut unacknowledged_producer = cluster.connect_librdkafka(0).await;
-        unacknowledged_producer.send_record(index, 0).await;
+        let mut non_idempotent_producer = cluster.connect_librdkafka(0).await;
+        non_idempotent_producer.produce(index, -1).await;
         let mut java_producer = Client::connect_as(&cluster.wires, 0, "apache-kafka-java", "4.4.0").await;
-        java_producer.produce(index, -1).await;
+        java_producer.produce_idempotently(index, 0).await;
 
         cluster.wires.paused.set(&[FAULTY]);
         pass(3_000).await;
@@ -134,7 +133,7 @@ fn a_connection_stays_open_if_closing_it_is_unsafe_or_useless() {
 
         assert!(consumer.is_closed());
         assert!(!group_member.is_closed());
-        assert!(!unacknowledged_producer.is_closed());
+        assert!(!non_idempotent_producer.is_closed());
         assert!(!java_producer.is_closed());
         assert!(!informed_consumer.is_closed());
         cluster.wires.paused.set(&[]);

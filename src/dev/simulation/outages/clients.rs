@@ -12,7 +12,7 @@ use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffs
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
-use strandline_record::{BatchBuilder, BatchOptions};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::wires::{Wires, client_port};
@@ -92,15 +92,17 @@ impl Client {
 
     /// Writes one record, and returns the response's error code, or NETWORK_EXCEPTION if the broker disconnects.
     pub(super) async fn produce(&mut self, index: i32, acks: i16) -> ErrorCode {
-        self.send_record(index, acks).await;
-        let response = self.receive_unless_closed::<ProduceRequest>().await;
-        response
-            .map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.responses[0].partition_responses[0].error_code)
+        self.produce_with(index, acks, BatchOptions::default()).await
     }
 
-    /// Sends one record, without waiting for a response.
-    pub(super) async fn send_record(&mut self, index: i32, acks: i16) {
-        let mut builder = BatchBuilder::new(BatchOptions::default());
+    /// Like [`Client::produce`], as an idempotent producer.
+    pub(super) async fn produce_idempotently(&mut self, index: i32, base_sequence: i32) -> ErrorCode {
+        let producer = BatchProducerFields { id: 1, epoch: 0, base_sequence };
+        self.produce_with(index, -1, BatchOptions { producer, ..BatchOptions::default() }).await
+    }
+
+    async fn produce_with(&mut self, index: i32, acks: i16, options: BatchOptions) -> ErrorCode {
+        let mut builder = BatchBuilder::new(options);
         builder.append(NOW, None, Some(b"v"), std::iter::empty());
         let partition_data = vec![PartitionProduceData {
             index,
@@ -109,6 +111,9 @@ impl Client {
         }];
         let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
         self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
+        let response = self.receive_unless_closed::<ProduceRequest>().await;
+        response
+            .map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.responses[0].partition_responses[0].error_code)
     }
 
     /// Returns the brokers in this broker's metadata responses.
