@@ -7509,7 +7509,9 @@ class NativeScan:
         """
     def stream(self, requested_schema: object | None, views: bool) -> object:
         """Return an Arrow stream in a capsule: the whole scan, in the types of `requested_schema` if it is given."""
-    def batches(self, views: bool, whole: bool = False) -> NativeBatches:
+    def batches(
+        self, views: bool, whole: bool = False, max_bytes: int | None = None, max_partition_bytes: int | None = None
+    ) -> NativeBatches:
         """Return the batches one by one, so that only one of them is in memory; with `views`, binary columns have view
         types unless the scan has another layout. With `whole` the iteration ends at a value that does not fit an
         inferred column, and `outgrown` is set.
@@ -7822,6 +7824,11 @@ class NativeBatches:
     @property
     def outgrown(self) -> bool:
         """Whether the batches ended because the scan must be `widened`."""
+    @property
+    def next_offsets(self) -> dict[int, int]:
+        """The offset at which to resume each partition that the read has reached. If `outgrown` is set, the records before
+        these offsets must be read again.
+        """
     @property
     def has_gaps(self) -> bool:
         """Whether compaction has removed an offset that was read."""
