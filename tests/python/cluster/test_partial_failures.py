@@ -3,6 +3,7 @@
 import os
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection
 from pathlib import Path
@@ -112,6 +113,34 @@ def test_paused_leader_rejects_queued_writes_after_resuming() -> None:
             assert isinstance(connection.read(), bytes)
             assert error_of(connection.read()) == NOT_LEADER_OR_FOLLOWER
         cluster.heal()
+
+
+def test_transactions_do_not_wait_for_a_fenced_coordinator_or_leader() -> None:
+    # With this timeout, only the fencing can end a request from one broker to another.
+    with sl.Cluster(brokers=3, isolation="process", config={"request.timeout.ms": HOUR_MS}) as cluster:
+        cluster.create_topic("orders", num_partitions=3, replication_factor=3)
+        # These ids have their coordinators on all three brokers.
+        producers = [cluster.producer(transactional_id=f"checkout-{number}") for number in range(6)]
+
+        def commit_to_every_partition(producer: sl.Producer) -> None:
+            with producer.transaction():
+                for partition in range(3):
+                    producer.send("orders", "order", partition=partition)
+
+        for producer in producers:
+            commit_to_every_partition(producer)
+
+        cluster.broker(2).pause()
+        with ThreadPoolExecutor(len(producers)) as threads:
+            list(threads.map(commit_to_every_partition, producers))
+
+        def count_committed() -> int:
+            consumer = cluster.consumer("orders", start="earliest", stop_at_end=True, isolation_level="read_committed")
+            with consumer:
+                return len(list(consumer))
+
+        until("every transaction is visible", lambda: count_committed() == 2 * 3 * len(producers))
+        cluster.broker(2).resume()
 
 
 def test_clock_skew_is_reported_and_expires_no_records(hardware: FaultyHardware) -> None:

@@ -2,7 +2,7 @@
 //!
 //! There is one connection per broker and API, because responses arrive in request order and a slow API would delay the
 //! others. A connection is opened on first use, and replaced if it closes or a response is outstanding for
-//! `request.timeout.ms`.
+//! `request.timeout.ms`. A request fails soon after its broker is fenced, so that the caller can retry with the successor.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,6 +22,8 @@ use crate::node::LocalNode;
 
 /// How long connecting to a broker may take.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often a request that has no response yet checks whether its broker has been fenced.
+const FENCING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A connection slot. It is locked while connecting, so that concurrent requests share one connection.
 type InterBrokerConnectionSlot = Arc<tokio::sync::Mutex<Option<Arc<Connection>>>>;
@@ -41,6 +43,9 @@ pub(crate) enum InterBrokerError {
     /// The broker is not registered, or has no inter-broker listener.
     #[error("broker {0} has no known address")]
     NoAddress(NodeId),
+    /// The broker has not responded, and is out of service.
+    #[error("broker {0} has not responded, and is fenced")]
+    Fenced(NodeId),
     /// The broker is unreachable, or the connection closed before it responded.
     #[error(transparent)]
     Connection(#[from] ClientError),
@@ -82,6 +87,24 @@ impl InterBrokerChannel {
         id: NodeId,
         request: &R,
     ) -> Result<R::Response, InterBrokerError> {
+        tokio::select! {
+            biased;
+            response = self.exchange(id, request) => response,
+            () = self.wait_until_fenced(id) => Err(InterBrokerError::Fenced(id)),
+        }
+    }
+
+    /// Waits until a broker is fenced. It sleeps first, because a broker that is starting or stopping still responds.
+    async fn wait_until_fenced(&self, id: NodeId) {
+        loop {
+            self.node.socket_clock.sleep(FENCING_CHECK_INTERVAL).await;
+            if self.metadata.read(|image| image.broker(id).is_none_or(|broker| broker.fenced)) {
+                return;
+            }
+        }
+    }
+
+    async fn exchange<R: Request>(&self, id: NodeId, request: &R) -> Result<R::Response, InterBrokerError> {
         let connection = self.connection_to(id, R::KEY).await?;
         // The other broker may itself wait for a full request timeout.
         let timeout = 2 * self.node.request_timeout();
