@@ -1,6 +1,6 @@
 """Measures how long default-configured clients stall when a node fails or slows down, on Strandline and Apache Kafka.
 
-    failover.py [--broker NAME] [--fault NAME]... [--runs 3] [--jobs 6] [--results FILE] [--write]
+    failover.py [--broker NAME] [--fault NAME]... [--runs 3] [--jobs 3] [--results FILE] [--write]
 
 Each run is a `failover_run.py` process in its own namespaces. Runs mostly wait, so they execute concurrently, in waves.
 """
@@ -236,7 +236,7 @@ def main() -> None:
     parser.add_argument("--broker", action="append", choices=BROKERS, help="measure only this broker")
     parser.add_argument("--fault", action="append", choices=FAULTS, help="measure only this fault")
     parser.add_argument("--runs", type=int, default=RUNS, help="the number of runs per broker and fault")
-    parser.add_argument("--jobs", type=int, default=6, help="the number of runs in a wave")
+    parser.add_argument("--jobs", type=int, default=3, help="the number of runs in a wave")
     parser.add_argument("--results", type=Path, help="store each run in this file, and skip the runs that it contains")
     parser.add_argument("--write", action="store_true", help="write the tables into the benchmarks page and README")
     options = parser.parse_args()
