@@ -373,7 +373,7 @@ def test_model_detects_a_stop_that_increases_delivery_counts(
 ) -> None:
     def releases(runner: jobs.QueueRunner) -> None:
         runner.native.close()
-        runner.ended.set()
+        runner.detached_event.set()
 
     monkeypatch.setattr(jobs.QueueRunner, "detach", releases)
     with pytest.raises(AssertionError, match="an orderly stop has used up a delivery"):
