@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import heapq
 from collections import Counter, deque
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import accumulate, compress, islice
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
@@ -73,13 +73,16 @@ class Task(Generic[M]):
         return not (self.failures or self.outage_failures or self.is_part)
 
 
-@dataclass(frozen=True, order=True)
+@dataclass(frozen=True)
 class Retry(Generic[M]):
     """A failed task's next attempt. Retries that are due at the same time run in the order of their `sequence`."""
 
     due_at: float
     sequence: int
-    task: Task[M] = field(compare=False)
+    task: Task[M]
+
+    def __lt__(self, other: Retry[M]) -> bool:
+        return (self.due_at, self.sequence) < (other.due_at, other.sequence)
 
 
 class Schedule(Generic[M]):
