@@ -18,10 +18,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use parking_lot::Mutex;
 use strandline_common::address::HostPort;
-use strandline_common::clock::SharedClock;
+use strandline_common::clock::{SharedClock, SleepFuture};
 use strandline_common::ids::NodeId;
 use strandline_connection::Result;
 use strandline_protocol::ApiKey;
@@ -89,33 +90,36 @@ impl Drop for UnresponsiveBrokerDetector {
     }
 }
 
+/// The state that the watchdog keeps between checks.
+struct CheckSchedule {
+    next_check: SleepFuture,
+    /// The time of the next check that includes idle brokers, and silent ones that are not overdue.
+    full_check_at: Duration,
+    connecting_since: HashMap<NodeId, Duration>,
+    /// Rotates the choice of witnesses.
+    round: usize,
+}
+
 /// Periodically finds unresponsive or idle leaders, and asks other brokers whether they have been replaced. Ends when
 /// the client is dropped.
 async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
-    let mut full_check_at = clock.monotonic() + INTERVAL;
-    let mut connecting_since = HashMap::new();
-    // A random start spreads the checks of many clients over the brokers.
-    let mut round = usize::from(rand::random::<u16>());
-    while let Some(network) = network.upgrade() {
-        let now = clock.monotonic();
-        let next_check = clock.sleep(FAST_INTERVAL);
-        let mut suspects = network.overdue_brokers(&mut connecting_since, now);
-        if now >= full_check_at {
-            full_check_at = now + INTERVAL;
-            suspects.extend(network.silent_brokers());
-            suspects.extend(network.take_idle_brokers());
-        }
+    let mut schedule = CheckSchedule {
+        next_check: clock.sleep(FAST_INTERVAL),
+        full_check_at: clock.monotonic() + INTERVAL,
+        connecting_since: HashMap::new(),
+        // A random start spreads the checks of many clients over the brokers.
+        round: usize::from(rand::random::<u16>()),
+    };
 
-        if !suspects.is_empty() {
-            round += 1;
-            tokio::select! {
-                () = network.check_suspects(&suspects, round) => {}
-                () = clock.sleep(INTERVAL) => {}
-            }
+    loop {
+        schedule.next_check.as_mut().await;
+        // The client is held only during checks, so that the watchdog does not keep it alive.
+        let Some(network) = network.upgrade() else { return };
+        tokio::select! {
+            biased;
+            () = network.check_until_answered(&mut schedule) => {}
+            () = async { clock.sleep(INTERVAL).await } => {}
         }
-        // Do not keep the client alive while sleeping.
-        drop(network);
-        next_check.await;
     }
 }
 
@@ -164,18 +168,55 @@ impl NetworkClient {
         overdue
     }
 
-    async fn check_suspects(&self, suspects: &BTreeSet<NodeId>, round: usize) {
-        // Skip the check while throttled, because the quota explains the lack of progress.
-        if self.connector.clock.monotonic() < self.muted_until() {
-            return;
+    /// Checks the suspects, and returns when every witness has answered. A witness can be the faulty broker itself, so
+    /// the following checks start on schedule in the meantime, with the witnesses that are free.
+    async fn check_until_answered(&self, schedule: &mut CheckSchedule) {
+        let mut busy_witnesses = BTreeSet::new();
+        let mut answers = FuturesUnordered::new();
+        loop {
+            schedule.next_check = self.connector.clock.sleep(FAST_INTERVAL);
+            let suspects = self.take_suspects(schedule);
+            if !suspects.is_empty() {
+                schedule.round += 1;
+                for witness in choose_witnesses(&self.view(), &suspects, &self.silent_brokers(), schedule.round) {
+                    if busy_witnesses.insert(witness) {
+                        answers.push(self.consult_witness(witness, suspects.clone()).map(move |()| witness));
+                    }
+                }
+            }
+
+            loop {
+                tokio::select! {
+                    biased;
+                    answer = answers.next() => {
+                        let Some(witness) = answer else { return };
+                        busy_witnesses.remove(&witness);
+                    }
+                    () = schedule.next_check.as_mut() => break,
+                }
+            }
+        }
+    }
+
+    /// Returns the brokers that are due for a check.
+    fn take_suspects(&self, schedule: &mut CheckSchedule) -> BTreeSet<NodeId> {
+        let now = self.connector.clock.monotonic();
+        let mut suspects = self.overdue_brokers(&mut schedule.connecting_since, now);
+        if now >= schedule.full_check_at {
+            schedule.full_check_at = now + INTERVAL;
+            suspects.extend(self.silent_brokers());
+            suspects.extend(self.take_idle_brokers());
         }
 
-        let witnesses = choose_witnesses(&self.view(), suspects, &self.silent_brokers(), round);
-        join_all(witnesses.into_iter().map(|witness| self.consult_witness(witness, suspects))).await;
+        // Skip the check while throttled, because the quota explains the lack of progress.
+        if now < self.muted_until() {
+            suspects.clear();
+        }
+        suspects
     }
 
     /// Adopts any newer leaders that `witness` reports, and disconnects from the suspects that have been replaced.
-    async fn consult_witness(&self, witness: NodeId, suspects: &BTreeSet<NodeId>) {
+    async fn consult_witness(&self, witness: NodeId, suspects: BTreeSet<NodeId>) {
         let response = match self.metadata_from(witness).await {
             Ok(Some(response)) => response,
             Ok(None) => return,
@@ -188,7 +229,7 @@ impl NetworkClient {
         let mut view = self.view.write();
         let mut newer = view.with_newer_leaders(&response);
         // A suspect has been replaced if the witness does not list it and it leads no partition.
-        let mut replaced = suspects.clone();
+        let mut replaced = suspects;
         replaced.retain(|node| response.brokers.iter().all(|broker| broker.node_id != *node));
         replaced.retain(|node| newer.led_by(*node).next().is_none());
         newer.brokers.retain(|node, _| !replaced.contains(node));
