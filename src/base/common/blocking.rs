@@ -1,15 +1,31 @@
 //! Blocking disk I/O on a runtime thread, without stalling the thread's other tasks.
 //!
-//! A runtime has one thread per core. If those threads block on an fsync, or on a lock that is held during an fsync,
-//! then timers, signals and controller heartbeats stall too, and a slow disk looks like a dead node.
+//! A runtime has few threads. If they all block on an fsync, or on a lock that is held during an fsync, then timers,
+//! signals and controller heartbeats stall too, and a slow disk looks like a dead node.
 
+use std::num::NonZero;
+use std::thread::available_parallelism;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 
 /// A lock that is held for longer than this is probably held during a sync.
 const BRIEF_LOCK_WAIT: Duration = Duration::from_millis(2);
+
+/// Returns a builder for a runtime that hosts brokers. It has one worker per core and a spare one, unless
+/// `TOKIO_WORKER_THREADS` sets the number.
+///
+/// An append that would occupy the last free worker runs [`in_place`], which costs more than the append itself. The
+/// spare worker lets every core append without that cost.
+pub fn runtime_builder() -> Builder {
+    let mut builder = Builder::new_multi_thread();
+    if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
+        let cores = available_parallelism().map_or(1, NonZero::get);
+        builder.worker_threads(cores + 1);
+    }
+    builder
+}
 
 /// Runs `work`, which may block on disk I/O. On a multi-threaded runtime, another thread takes over this thread's
 /// tasks.

@@ -46,7 +46,8 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
-use tokio::runtime::{Builder, Handle, Runtime};
+use strandline_common::blocking;
+use tokio::runtime::{Handle, Runtime};
 
 pub use closing::{Close, CloseFuture, CloseRegistry};
 
@@ -157,7 +158,7 @@ fn process() -> Option<&'static Process> {
 }
 
 fn start() -> PyResult<&'static Process> {
-    let runtime = Builder::new_multi_thread()
+    let runtime = blocking::runtime_builder()
         .thread_name("strandline")
         .max_blocking_threads(64)
         .thread_keep_alive(Duration::from_secs(2))

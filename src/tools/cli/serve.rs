@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use strandline_cluster::{BrokerSettings, RunningBroker, StartError, check_single, serve_for_parent};
-use strandline_common::log_levels;
+use strandline_common::{blocking, log_levels};
 use strandline_security::Secret;
 use tokio::runtime::Runtime;
 
@@ -74,7 +74,7 @@ impl Serve {
             eprintln!("strandline: could not raise the limit on open files: {error}. Set it with `ulimit -n`");
         }
 
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().thread_name("strandline").build()?;
+        let runtime = blocking::runtime_builder().enable_all().thread_name("strandline").build()?;
         let served = self.serve(&runtime);
         // A thread that waits for a hung disk must not keep the process alive.
         runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
