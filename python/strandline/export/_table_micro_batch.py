@@ -40,11 +40,16 @@ def bookmark_of(store: DeltaStore, version: TableVersion) -> Bookmark | None:
 
 def check_written(spec: ExportSpec, store: DeltaStore, version: TableVersion | None) -> None:
     """Raise if a Delta table contains rows, none of which this export wrote."""
-    if store.mark("contents") in (Contents.TOPIC, Contents.TABLE) or not store.has_rows:
+    is_marked_as_written = store.mark("contents") in (Contents.TOPIC, Contents.TABLE)
+    if is_marked_as_written or not store.has_rows:
         return
-    if version is None or not store.offsets(version.cursor.lineage, version.ends):
-        problem = f"{spec.target} contains another writer's rows, which this export would overwrite"
-        raise ValueError(f"{problem}: choose an empty target")
+
+    # A table without the `contents` mark still belongs to this export if it stores the export's offsets.
+    if version is not None and store.offsets(version.cursor.lineage, version.ends):
+        return
+
+    problem = f"{spec.target} contains another writer's rows, which this export would overwrite"
+    raise ValueError(f"{problem}: choose an empty target")
 
 
 class TableMicroBatchLoop:
@@ -62,93 +67,124 @@ class TableMicroBatchLoop:
 
     def run(self, arrivals: Arrivals) -> None:
         """Replicate the table immediately, and then after each change, until the run stops."""
-        context = self._context
         version = self._source.await_current()
         self._check_may_overwrite(version)
         self._warn_of_new_source()
-
-        # The Delta table stores its own position. This first commit only takes ownership and reports progress.
-        bookmark = bookmark_of(self._store, version)
-        self._commit(version, dict.fromkeys(version.ends, 0) if bookmark is None else bookmark.offsets)
-        self._log.settle_all()
-        context.reporter.note_id_saved()
-        context.reporter.note_begun()
+        self._take_ownership(version)
 
         with closing(Converter()) as converter:
             while True:
                 self._replicate(version, TableRows(self._spec, version, converter))
-                self._state = {"settings": self._spec.settings(), "target": self._spec.target, "is_table": True}
-                self._commit(version, version.ends)
-                context.note_written()
-                self._source.note_written(version)
-                if context.until is not None:
+                self._checkpoint_replica(version)
+
+                if self._context.until is not None:
                     self._log.settle_all()
                     return
                 version = self._await_change(version, arrivals)
 
     def _warn_of_new_source(self) -> None:
+        """Warn if the export is about to replace its replica of a different table."""
         spec = self._spec
-        if not self._state.get("is_table") or self._state.get("target") != spec.target:
+        target_is_replica = self._state.get("is_table") and self._state.get("target") == spec.target
+        if not target_is_replica:
             return
 
-        previous = self._state["settings"]["topic"]
-        if previous != spec.topic and self._store.has_rows:
-            change = f"previously replicated {previous}, and is replacing those rows with {spec.topic}"
+        previous_source = self._state["settings"]["topic"]
+        if previous_source != spec.topic and self._store.has_rows:
+            change = f"previously replicated {previous_source}, and is replacing those rows with {spec.topic}"
             self._reporter.log_once("new source", change)
 
-    def _commit(self, version: TableVersion, offsets: dict[int, int]) -> None:
+    def _take_ownership(self, version: TableVersion) -> None:
+        """Commit this run's ID, and report the position that the Delta table stores as the export's progress."""
+        bookmark = bookmark_of(self._store, version)
+        replicated_offsets = dict.fromkeys(version.ends, 0) if bookmark is None else bookmark.offsets
+
+        # Keep the previous run's settings: `_check_may_overwrite` needs them until the Delta table is a replica.
+        self._commit_checkpoint(version, replicated_offsets)
+        self._log.settle_all()
+
+        self._reporter.note_id_saved()
+        self._reporter.note_begun()
+
+    def _checkpoint_replica(self, version: TableVersion) -> None:
+        """Record that the Delta table contains `version`."""
+        self._state = {"settings": self._spec.settings(), "target": self._spec.target, "is_table": True}
+        self._commit_checkpoint(version, version.ends)
+
+        self._context.note_written()
+        self._source.note_written(version)
+
+    def _commit_checkpoint(self, version: TableVersion, offsets: dict[int, int]) -> None:
         self._state["run"] = self._context.run_id
         self._context.ownership.check_topic()
+
         positions = {(version.table.topic, partition): offset for partition, offset in offsets.items()}
         self._log.commit(self._state, positions)
 
-    def _await_change(self, written: TableVersion, arrivals: Arrivals) -> TableVersion:
-        """Return the current version once a change has waited for `every`."""
-        context = self._context
-        while self._source.await_current().is_same(written):
-            context.note_idle(self._log)
+    def _await_change(self, written_version: TableVersion, arrivals: Arrivals) -> TableVersion:
+        """Wait until the source table changes, then wait for the `every` interval, and return the current version."""
+        while self._source.await_current().is_same(written_version):
+            self._context.note_idle(self._log)
             arrivals.wait(self._source.seen_ends)
-        context.await_interval(self._log)
+
+        # Look up the version again after the interval, so that one commit includes the changes made during it.
+        self._context.await_interval(self._log)
         return self._source.await_current()
 
     def _check_may_overwrite(self, version: TableVersion) -> None:
-        """Check that the export may overwrite the Delta table."""
+        """Raise unless the Delta table is empty, is a replica, or is a keyed export of the source table's topic."""
         spec = self._spec
         store = self._store
-        lineage = version.cursor.lineage
-        lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
-        if store.failovers(lineage) < len(lineage.failovers):
-            self._reporter.warn_of_failover(version.table.topic)
-
+        self._check_failovers(version)
         check_written(spec, store, version)
-        if store.mark("contents") == Contents.TABLE or not store.has_rows:
+
+        is_replica = store.mark("contents") == Contents.TABLE
+        if is_replica or not store.has_rows:
             return
 
         # A keyed export of the table's own topic holds the same rows, so nothing is lost by replacing them.
-        settings = self._state.get("settings", {})
-        if not settings.get("key") or settings.get("topic") != version.table.topic:
-            problem = f"{spec.target} contains the export of a topic, which a snapshot of {version.name} would replace"
-            alternative = "" if store.may_have_foreign_rows() else f", or {CLEAR}"
-            raise ValueError(f"{problem}: choose an empty target{alternative}")
+        previous_settings = self._state.get("settings", {})
+        if previous_settings.get("key") and previous_settings.get("topic") == version.table.topic:
+            return
+
+        problem = f"{spec.target} contains the export of a topic, which a snapshot of {version.name} would replace"
+        # Do not suggest clearing the table if that could delete another writer's rows.
+        alternative = "" if store.may_have_foreign_rows() else f", or {CLEAR}"
+        raise ValueError(f"{problem}: choose an empty target{alternative}")
+
+    def _check_failovers(self, version: TableVersion) -> None:
+        """Raise if the Delta table was written after an unknown failover. Warn of a failover since its last write."""
+        lineage = version.cursor.lineage
+        saved_failovers = self._store.failovers(lineage)
+
+        lineage.check_failovers(self._spec.job, self._spec.target, saved_failovers)
+        if saved_failovers < len(lineage.failovers):
+            self._reporter.warn_of_failover(version.table.topic)
 
     def _replicate(self, version: TableVersion, rows: TableRows) -> None:
         """Bring the Delta table up to `version`, by merging the changes if possible and otherwise with a snapshot."""
-        store = self._store
-        store.reopen()
+        # Another writer may have changed the Delta table since the last micro-batch, so repeat the check.
+        self._store.reopen()
         self._check_may_overwrite(version)
 
         # This is `None` if the changes since the table's stored position cannot be determined.
         changes = version.changes_since(self._trusted_bookmark(version, rows))
-        if changes is not None and not changes.record_count:
+        is_up_to_date = changes is not None and not changes.record_count
+        if is_up_to_date:
             return
 
         marks = marks_for(version.cursor.lineage, version.ends, Contents.TABLE, version.bookmark().digest)
-        changed_rows = None if changes is None else rows.for_merge(changes)
-        if changes is None or changed_rows is None:
+        if changes is None:
             self._write_snapshot(version, rows, marks)
             return
 
-        store.merge(changed_rows, version.key, marks)
+        # This is `None` if the changes cannot be merged, for example because they are too large.
+        changed_rows = rows.for_merge(changes)
+        if changed_rows is None:
+            self._write_snapshot(version, rows, marks)
+            return
+
+        self._store.merge(changed_rows, version.key, marks)
         self._reporter.newest = newest_rows(visible(changed_rows))
         self._reporter.count(read=changes.record_count, written=changed_rows.num_rows)
 
@@ -156,24 +192,31 @@ class TableMicroBatchLoop:
         """Return the table's bookmark, unless its rows, columns or partitioning differ from what the export writes."""
         store = self._store
         bookmark = bookmark_of(store, version)
-        if (change := store.foreign_change(ignore_exports=False)) is not None:
-            LOG.warning("%s is taking a new snapshot of %s, because %s", self._reporter.title, version.name, change)
+
+        # A merge touches only the keys that changed in the source, so it would not undo another writer's changes.
+        foreign_change = store.foreign_change(ignore_exports=False)
+        if foreign_change is not None:
+            title = self._reporter.title
+            LOG.warning("%s is taking a new snapshot of %s, because %s", title, version.name, foreign_change)
             return None
-        if set(store.schema) != set(rows.schema) or store.partition_columns != self._spec.partition_columns:
+
+        has_same_columns = set(store.schema) == set(rows.schema)
+        if not has_same_columns or store.partition_columns != self._spec.partition_columns:
             return None
         return bookmark
 
     def _write_snapshot(self, version: TableVersion, rows: TableRows, marks: Marks) -> None:
-        context = self._context
+        """Replace the Delta table's contents with all rows of `version`, in one streaming commit."""
         records = version.snapshot()
-        count = records.count()
-        LOG.info("%s writes a snapshot of %s (%d rows)", context.reporter.title, version.name, count)
+        row_count = records.count()
+        LOG.info("%s writes a snapshot of %s (%d rows)", self._reporter.title, version.name, row_count)
 
         def batches() -> Iterator[pa.RecordBatch]:
             for batch in rows.batches(records):
-                context.pause(0)
-                context.reporter.newest = newest_rows(pa.Table.from_batches([batch]))
+                # Report progress and honor a stop request, because a snapshot can take a long time.
+                self._context.pause(0)
+                self._reporter.newest = newest_rows(pa.Table.from_batches([batch]))
                 yield batch
 
         self._store.replace(rows.schema, batches(), marks, is_keyed=True)
-        context.reporter.count(read=count, written=count)
+        self._reporter.count(read=row_count, written=row_count)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 import psycopg
 from psycopg import sql
@@ -23,6 +23,13 @@ _SCHEMAS = 150000
 # The first version that publishes all changes to a partitioned table. In 14, an old row omits the default of an added
 # column, and a table that was written to before being attached may stay unpublished.
 _PARTITIONED_TABLES_VERSION = 150000
+# Values of `relkind`, `relpersistence` and `relreplident` in `pg_class`, and of `attgenerated` in `pg_attribute`.
+_ORDINARY_TABLE = "r"
+_PARTITIONED_TABLE = "p"
+_TABLE_KINDS = (_ORDINARY_TABLE, _PARTITIONED_TABLE)
+_LOGGED = "p"
+_FULL_IDENTITY = "f"
+_VIRTUAL = "v"
 # Keep lock waits short: an application statement that needs an exclusive lock queues behind ours, and blocks all
 # others.
 _LOCK_TIMEOUT = "50ms"
@@ -34,7 +41,7 @@ LOCK_ERRORS = (
     psycopg.errors.UndefinedColumn,
 )
 # A single statement, so that all parts come from one snapshot. Unlike `pg_partition_tree` and the system views, it
-# locks no table.
+# locks no table. `_parse_catalog_entry` names the elements of its JSON arrays.
 _TABLE = """
 WITH RECURSIVE
     own AS (SELECT * FROM pg_class WHERE oid = (SELECT to_regclass({table}))),
@@ -138,9 +145,10 @@ class Table:
         This holds if the files are the same, and the only changes are to type modifiers or the addition of empty
         columns.
         """
-        if (earlier["files"], earlier["entries"]) != (self.shape["files"], self.shape["entries"]):
+        if earlier["files"] != self.shape["files"] or earlier["entries"] != self.shape["entries"]:
             return False
 
+        # Columns are in attribute number order and include dropped ones, so added columns can only be at the end.
         old_columns = [Column(*column)._replace(modifier=0) for column in earlier["columns"]]
         new_columns = [Column(*column)._replace(modifier=0) for column in self.shape["columns"]]
         if new_columns[: len(old_columns)] != old_columns:
@@ -148,6 +156,73 @@ class Table:
 
         added_columns = new_columns[len(old_columns) :]
         return not any(column.use == "dropped" or column.name in self.backfilled_columns for column in added_columns)
+
+
+class _Attribute(NamedTuple):
+    """A column's row in `pg_attribute`."""
+
+    name: str
+    type_oid: int
+    modifier: int
+    is_dropped: bool
+    # Empty for an ordinary column, "s" for a stored generated column, and "v" for a virtual one.
+    generation: str
+    # For a domain, the base type's OID and modifier.
+    base_type: list[int] | None
+
+
+class _Relation(NamedTuple):
+    """A captured table, or one of its partitions at any depth."""
+
+    oid: int
+    file_node: int
+    # The ID of the transaction that attached the partition, or 0 for the captured table itself.
+    attached_by: int
+    name: str
+    kind: str
+    persistence: str
+    replica_identity: str
+
+
+class _PublicationEntry(NamedTuple):
+    """How the publication includes a captured table, or a partitioned table above it."""
+
+    table_oid: int
+    table_name: str
+    # The OID of the catalog row that publishes this table, if any: by name, by schema or with `FOR ALL TABLES`.
+    oid: int | None
+    # Whether the entry has a row filter or a column list.
+    is_filtered: bool
+
+
+class _CatalogEntry(NamedTuple):
+    """The result of the `_TABLE` query."""
+
+    oid: int
+    schema: str
+    name: str
+    kind: str
+    is_owned: bool
+    is_readable: bool
+    has_row_security: bool
+    key: list[str]
+    is_key_deferrable: bool
+    attributes: list[_Attribute]
+    backfilled_columns: list[str]
+    # The table and its partitions.
+    relations: list[_Relation]
+    children: dict[int, str]
+    # The row of `pg_publication` and its version, or an empty dict if the publication does not exist.
+    publication: dict[str, Any]
+    publication_entries: list[_PublicationEntry]
+
+    @property
+    def quoted_name(self) -> str:
+        return quoted(self.schema, self.name)
+
+    @property
+    def is_partitioned(self) -> bool:
+        return self.kind == _PARTITIONED_TABLE
 
 
 def cannot_capture(spec: CaptureSpec, problem: str) -> PipelineError:
@@ -160,8 +235,13 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
 
     Rejects a table if the WAL would miss its changes, or if publishing it would make its updates fail.
     """
-    tables = [describe(db, spec, given) for given in spec.tables]
+    tables = [describe(db, spec, given_name) for given_name in spec.tables]
+    _check_no_overlap(spec, tables)
+    return tables
 
+
+def _check_no_overlap(spec: CaptureSpec, tables: list[Table]) -> None:
+    """Raise if two tables share a topic or a partition."""
     by_topic: dict[str, Table] = {}
     by_oid: dict[int, Table] = {}
     for table in tables:
@@ -175,13 +255,11 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
                 problem = f"one of {other.title} and {table.title} is a partition of the other: name only one"
                 raise cannot_capture(spec, problem)
 
-    return tables
 
-
-def describe(db: Connection, spec: CaptureSpec, given: str) -> Table:
+def describe(db: Connection, spec: CaptureSpec, given_name: str) -> Table:
     """Describe a table without locking it. A migration that is already in the WAL may not be visible yet."""
-    [rows] = results(db, _query(db, spec, given))
-    return _table(db, spec, given, rows)
+    [rows] = results(db, _catalog_query(db, spec, given_name))
+    return _table_from_rows(db, spec, given_name, rows)
 
 
 class LockedDescription(NamedTuple):
@@ -198,165 +276,206 @@ def describe_locked(db: Connection, spec: CaptureSpec, table: Table, *statements
     holding the lock. Raises one of `LOCK_ERRORS` if the table cannot be locked.
     """
     lock = [f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'", f"LOCK {table.sql} IN ACCESS SHARE MODE"]
-    result_sets = results(db, *lock, _query(db, spec, table.given_name), *statements)
-    return LockedDescription(_table(db, spec, table.given_name, result_sets[0]), result_sets[-1])
+    result_sets = results(db, *lock, _catalog_query(db, spec, table.given_name), *statements)
+
+    locked_table = _table_from_rows(db, spec, table.given_name, result_sets[0])
+    return LockedDescription(locked_table, last_rows=result_sets[-1])
 
 
-def _query(db: Connection, spec: CaptureSpec, given: str) -> str:
+def _catalog_query(db: Connection, spec: CaptureSpec, given_name: str) -> str:
     return _TABLE.format(
-        table=sql.quote(table_name(given), db),
+        table=sql.quote(table_name(given_name), db),
         publication=sql.quote(spec.publication_name, db),
         of_schema=_SCHEMA_ENTRY if db.info.server_version >= _SCHEMAS else "NULL",
     )
 
 
-def _table(db: Connection, spec: CaptureSpec, given_name: str, rows: list[Any]) -> Table:
+def _parse_catalog_entry(fields: dict[str, Any]) -> _CatalogEntry:
+    return _CatalogEntry(
+        oid=fields["oid"],
+        schema=fields["schema"],
+        name=fields["name"],
+        kind=fields["kind"],
+        is_owned=fields["is_owned"],
+        is_readable=fields["is_readable"],
+        has_row_security=fields["hides_rows"],
+        key=fields["key"],
+        is_key_deferrable=fields["is_deferrable"],
+        attributes=[_Attribute(*values) for values in fields["columns"]],
+        backfilled_columns=fields["filled"],
+        relations=[_Relation(*values) for values in fields["tree"]],
+        children=dict(fields["children"]),
+        publication=fields["publication"] or {},
+        publication_entries=[_PublicationEntry(*values) for values in fields["entries"]],
+    )
+
+
+def _table_from_rows(db: Connection, spec: CaptureSpec, given_name: str, rows: list[Any]) -> Table:
     """Build a `Table` from the result of the `_TABLE` query, or raise if the table cannot be captured."""
     if not rows:
         raise cannot_capture(spec, f"table {given_name} does not exist. If it was dropped or renamed, change tables=")
-    [(catalog_entry,)] = rows
+    [(fields,)] = rows
+    table = _parse_catalog_entry(fields)
 
-    options = catalog_entry["publication"] or {}
+    selected_columns = spec.tables[given_name]
     # PostgreSQL 18 and later publish generated columns, unless the publication's `pubgencols` is "n" (none).
-    sends_generated = db.info.server_version >= GENERATED and options.get("pubgencols") != "n"
-    columns = [_column(attribute, spec.tables[given_name], sends_generated) for attribute in catalog_entry["columns"]]
-    if problem := _problem(db, spec, catalog_entry, columns, spec.tables[given_name]):
-        raise cannot_capture(spec, f"table {given_name} {problem}")
+    sends_generated = db.info.server_version >= GENERATED and table.publication.get("pubgencols") != "n"
+    columns = [_column(attribute, selected_columns, sends_generated) for attribute in table.attributes]
 
-    # The shape identifies each partition's storage and the publication's entries, so that a rewrite or a
-    # publication change is detected.
-    shape = Shape(
-        files=[[oid, file_node, link] for oid, file_node, link, *_ in catalog_entry["tree"]],
-        entries=[options.get("version", 0), *(entry for _, _, entry, _ in catalog_entry["entries"] if entry)],
-        columns=[list(column) for column in columns],
+    problem = (
+        _storage_problem(db, table)
+        or _ownership_problem(db, spec, table)
+        or _primary_key_problem(table)
+        or _replica_identity_problem(table)
+        or _column_selection_problem(table, columns, selected_columns)
     )
+    if problem:
+        raise cannot_capture(spec, f"table {given_name} {problem}")
 
     return Table(
         given_name=given_name,
-        oid=catalog_entry["oid"],
-        schema=catalog_entry["schema"],
-        name=catalog_entry["name"],
-        topic=topic_of(spec.name, f"{catalog_entry['schema']}.{catalog_entry['name']}"),
-        key=catalog_entry["key"],
-        selected_columns=spec.tables[given_name],
-        shape=shape,
-        is_partitioned=catalog_entry["kind"] == "p",
-        backfilled_columns=catalog_entry["filled"],
-        children=dict(catalog_entry["children"]),
-        publication_problem=_publication_problem(spec, catalog_entry),
-        read_problem=_read_problem(db, catalog_entry),
+        oid=table.oid,
+        schema=table.schema,
+        name=table.name,
+        topic=topic_of(spec.name, f"{table.schema}.{table.name}"),
+        key=table.key,
+        selected_columns=selected_columns,
+        shape=_shape(table, columns),
+        is_partitioned=table.is_partitioned,
+        backfilled_columns=table.backfilled_columns,
+        children=table.children,
+        publication_problem=_publication_problem(spec, table),
+        read_problem=_read_problem(db, table),
     )
 
 
-def _column(attribute: list[Any], chosen: list[str] | None, sends_generated: bool) -> Column:
-    name, type_oid, modifier, is_dropped, generation, base = attribute
-    if is_dropped:
-        return Column("", 0, 0, "dropped", None)
-    if generation and not sends_generated:
-        return Column(name, type_oid, modifier, "unsent", base)
-    return Column(name, type_oid, modifier, "kept" if chosen is None or name in chosen else "omitted", base)
+def _column(attribute: _Attribute, selected_columns: list[str] | None, sends_generated: bool) -> Column:
+    """Return a column with its use: whether the replication stream includes it, and whether the capture keeps it."""
+    if attribute.is_dropped:
+        return Column(name="", type=0, modifier=0, use="dropped", base=None)
+
+    use: Literal["kept", "omitted", "unsent"]
+    if attribute.generation and not sends_generated:
+        use = "unsent"
+    elif selected_columns is None or attribute.name in selected_columns:
+        use = "kept"
+    else:
+        use = "omitted"
+    return Column(attribute.name, attribute.type_oid, attribute.modifier, use, attribute.base_type)
 
 
-def _problem(
-    db: Connection,
-    spec: CaptureSpec,
-    catalog_entry: dict[str, Any],
-    columns: list[Column],
-    selected_columns: list[str] | None,
-) -> str | None:
-    """Return why a table cannot be captured, including the SQL statement that fixes it."""
-    if problem := _storage_problem(db, catalog_entry):
-        return problem
+def _shape(table: _CatalogEntry, columns: list[Column]) -> Shape:
+    """Identify each partition's storage and the publication's entries, to detect a rewrite or a publication change."""
+    publication_version = table.publication.get("version", 0)
+    entry_oids = [entry.oid for entry in table.publication_entries if entry.oid]
 
-    alter = f"run ALTER TABLE {quoted(catalog_entry['schema'], catalog_entry['name'])}"
-    if spec.publication is None and not catalog_entry["is_owned"]:
-        advice = f"{alter} OWNER TO {quoted(db.info.user)}, grant that role, or name a publication with publication="
-        return f"belongs to another role: {advice}"
-
-    key = catalog_entry["key"]
-    if not key:
-        return f"has no primary key: {alter} ADD PRIMARY KEY (<columns>)"
-    if catalog_entry["is_deferrable"]:
-        return "has a deferrable primary key, so two rows may have the same key within a transaction"
-
-    if problem := _replica_identity_problem(catalog_entry):
-        return problem
-
-    captured_names = {column.name for column in columns if column.use == "kept"}
-    if not captured_names.issuperset(key):
-        return f"has the key {', '.join(key)}, which must be among its captured columns"
-
-    names = {column.name for column in columns}
-    if missing := [name for name in selected_columns or () if name not in names]:
-        return f"has no column {missing[0]!r}. If it was dropped or renamed, change tables="
-    return None
+    # Use lists, because a tuple would never equal the same shape loaded from the checkpoint's JSON.
+    return Shape(
+        files=[[relation.oid, relation.file_node, relation.attached_by] for relation in table.relations],
+        entries=[publication_version, *entry_oids],
+        columns=[list(column) for column in columns],
+    )
 
 
-def _storage_problem(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
+def _storage_problem(db: Connection, table: _CatalogEntry) -> str | None:
     """Return why the WAL would miss changes to a table or to one of its partitions."""
-    if catalog_entry["kind"] not in ("r", "p"):
+    if table.kind not in _TABLE_KINDS:
         return "is not a regular table"
-    if catalog_entry["kind"] == "p" and db.info.server_version < _PARTITIONED_TABLES_VERSION:
+    if table.is_partitioned and db.info.server_version < _PARTITIONED_TABLES_VERSION:
         return "is partitioned, which needs PostgreSQL 15 or later: name its partitions in tables="
 
-    for oid, _, _, name, kind, persistence, _ in catalog_entry["tree"]:
-        subject = "" if oid == catalog_entry["oid"] else f"has the partition {name}, which "
-        if kind not in ("r", "p"):
+    for relation in table.relations:
+        subject = "" if relation.oid == table.oid else f"has the partition {relation.name}, which "
+        if relation.kind not in _TABLE_KINDS:
             return f"{subject}is not a regular table"
-        if persistence != "p":
-            return f"{subject}is unlogged: run ALTER TABLE {name} SET LOGGED"
+        if relation.persistence != _LOGGED:
+            return f"{subject}is unlogged: run ALTER TABLE {relation.name} SET LOGGED"
     return None
 
 
-def _replica_identity_problem(catalog_entry: dict[str, Any]) -> str | None:
+def _ownership_problem(db: Connection, spec: CaptureSpec, table: _CatalogEntry) -> str | None:
+    """Return why the capture cannot add a table to its own publication, which only the table's owner may do."""
+    if spec.publication is not None or table.is_owned:
+        return None
+
+    statement = f"ALTER TABLE {table.quoted_name} OWNER TO {quoted(db.info.user)}"
+    return f"belongs to another role: run {statement}, grant that role, or name a publication with publication="
+
+
+def _primary_key_problem(table: _CatalogEntry) -> str | None:
+    """Return why a table's primary key cannot identify its rows."""
+    if not table.key:
+        return f"has no primary key: run ALTER TABLE {table.quoted_name} ADD PRIMARY KEY (<columns>)"
+    if table.is_key_deferrable:
+        return "has a deferrable primary key, so two rows may have the same key within a transaction"
+    return None
+
+
+def _replica_identity_problem(table: _CatalogEntry) -> str | None:
     """Return why a table's changes cannot be published with their complete old rows."""
-    # `tree` lists the table and its partitions. Kind "r" is an ordinary table, and identity "f" is FULL.
     statements = []
-    for oid, _, _, name, kind, _, identity in catalog_entry["tree"]:
-        if identity != "f" and (kind == "r" or oid == catalog_entry["oid"]):
-            statements.append(f"ALTER TABLE {name} REPLICA IDENTITY FULL")
+    for relation in table.relations:
+        needs_full_identity = relation.kind == _ORDINARY_TABLE or relation.oid == table.oid
+        if needs_full_identity and relation.replica_identity != _FULL_IDENTITY:
+            statements.append(f"ALTER TABLE {relation.name} REPLICA IDENTITY FULL")
     if statements:
         return f"does not log the whole old row: run {'; '.join(statements)}"
 
     virtual_columns = []
-    for name, _, _, is_dropped, generation, _ in catalog_entry["columns"]:
-        if generation == "v" and not is_dropped:
-            virtual_columns.append(name)
+    for attribute in table.attributes:
+        if attribute.generation == _VIRTUAL and not attribute.is_dropped:
+            virtual_columns.append(attribute.name)
     if virtual_columns:
         return f"has a virtual column, so its updates would fail: make {', '.join(virtual_columns)} STORED"
     return None
 
 
-def _publication_problem(spec: CaptureSpec, catalog_entry: dict[str, Any]) -> str | None:
+def _column_selection_problem(
+    table: _CatalogEntry, columns: list[Column], selected_columns: list[str] | None
+) -> str | None:
+    """Return why the selected columns cannot be captured: they omit part of the key, or one does not exist."""
+    captured_names = {column.name for column in columns if column.use == "kept"}
+    if not captured_names.issuperset(table.key):
+        return f"has the key {', '.join(table.key)}, which must be among its captured columns"
+
+    existing_names = {column.name for column in columns}
+    for name in selected_columns or ():
+        if name not in existing_names:
+            return f"has no column {name!r}. If it was dropped or renamed, change tables="
+    return None
+
+
+def _publication_problem(spec: CaptureSpec, table: _CatalogEntry) -> str | None:
     """Return why the publication misses changes to a table, including the fix, or `None` if it covers them all."""
-    name = quoted(catalog_entry["schema"], catalog_entry["name"])
+    name = table.quoted_name
     alter = f"ALTER PUBLICATION {quoted(spec.publication_name)}"
-    # There is an entry for the table and for each partitioned table above it. Its third field is the OID of the catalog
-    # row that publishes it, if any.
-    entries = [entry for entry in catalog_entry["entries"] if entry[2] is not None]
+
+    # Check this first: a publication that does not exist has no entries, and no `pubviaroot` to read.
+    entries = [entry for entry in table.publication_entries if entry.oid is not None]
     if not entries:
         return f"does not include table {name}: run {alter} ADD TABLE {name}"
 
-    publishes_via_root = catalog_entry["publication"]["pubviaroot"]
-    for oid, published, _, is_limited in entries:
-        if publishes_via_root and oid != catalog_entry["oid"]:
+    publishes_via_root = table.publication["pubviaroot"]
+    for entry in entries:
+        published = entry.table_name
+        is_ancestor = entry.table_oid != table.oid
+        if publishes_via_root and is_ancestor:
             return f"publishes changes to {name} under the name {published}: name that table in tables="
-        if is_limited:
+        if entry.is_filtered:
             statements = f"{alter} DROP TABLE {published}; {alter} ADD TABLE {published}"
             return f"publishes only some rows or columns of {published}: name another publication, or run {statements}"
 
-    is_partitioned = catalog_entry["kind"] == "p"
-    if is_partitioned and not publishes_via_root:
+    if table.is_partitioned and not publishes_via_root:
         statement = f"{alter} SET (publish_via_partition_root = true)"
         return f"publishes changes to {name} under the names of its partitions: run {statement}"
     return None
 
 
-def _read_problem(db: Connection, catalog_entry: dict[str, Any]) -> str | None:
+def _read_problem(db: Connection, table: _CatalogEntry) -> str | None:
+    """Return why the capture's role cannot read all of a table's rows, including the fix."""
     role = quoted(db.info.user)
-    if not catalog_entry["is_readable"]:
-        table = quoted(catalog_entry["schema"], catalog_entry["name"])
-        return f"is not readable by the capture's role: run GRANT SELECT ON {table} TO {role}"
-    if catalog_entry["hides_rows"]:
+    if not table.is_readable:
+        return f"is not readable by the capture's role: run GRANT SELECT ON {table.quoted_name} TO {role}"
+    if table.has_row_security:
         return f"has row security policies that hide rows from the capture's role: run ALTER ROLE {role} BYPASSRLS"
     return None
