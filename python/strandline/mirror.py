@@ -16,7 +16,7 @@ import re
 import time
 from contextlib import ExitStack
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -40,6 +40,9 @@ _LOG = logging.getLogger("strandline")
 _TICK = 0.05
 # A mirror counts as retrying after this many seconds without completing a round or copying a record.
 _STALL_TIMEOUT = 30.0
+
+# A topic's state, lag and failure message, as the native mirror reports them.
+_TopicProgress: TypeAlias = tuple[str, int, str | None]
 
 
 class MirrorStatus(PipelineStatus):
@@ -76,7 +79,7 @@ def _handle(cluster: Any) -> Any:
     return cluster._source()
 
 
-def _status(topics: dict[str, tuple[str, int, str | None]], copied: int) -> MirrorStatus:
+def _status(topics: dict[str, _TopicProgress], copied: int) -> MirrorStatus:
     status = MirrorStatus(copied, copied, lag=sum(lag for _, lag, _ in topics.values()))
     status.topics = {name: state for name, (state, _, _) in topics.items()}
     status.lags = {name: lag for name, (_, lag, _) in topics.items()}

@@ -16,6 +16,7 @@ from strandline._base.clock import monotonic
 from strandline.errors import InvalidRequestError, KafkaError, RequestTimedOutError
 
 if TYPE_CHECKING:
+    from strandline._base.partitions import Partition
     from strandline._strandline import Console, Message
     from strandline.types import (
         Diagnosis,
@@ -246,7 +247,7 @@ def _bytes(value: bytes | None) -> str:
     return f"{text}{ellipsis}" if is_readable else f"{shown!r}{ellipsis}"
 
 
-def _partitions(assignment: Sequence[tuple[str, int]]) -> str:
+def _partitions(assignment: Sequence[Partition]) -> str:
     by_topic: dict[str, list[str]] = {}
     for name, partition in assignment:
         by_topic.setdefault(name, []).append(str(partition))

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._strandline import AsyncConsumer, Message
 
 LOG = logging.getLogger("strandline")
@@ -72,8 +73,8 @@ class Arrivals:
         self._stop_signals = [] if stopped is None else [stopped]
         self._loop: asyncio.AbstractEventLoop | None = None
         self._consumer: AsyncConsumer | None = None
-        self._assigned: set[tuple[str, int]] = set()
-        self._ends: dict[tuple[str, int], int] = {}
+        self._assigned: set[Partition] = set()
+        self._ends: dict[Partition, int] = {}
         # The default timeout of the next wait, in seconds.
         self.poll_interval = POLL_INTERVAL
 
@@ -86,7 +87,7 @@ class Arrivals:
             finally:
                 loop.call_soon_threadsafe(loop.stop)
 
-    def wait(self, ends: Mapping[tuple[str, int], int], seconds: float | None = None) -> None:
+    def wait(self, ends: Mapping[Partition, int], seconds: float | None = None) -> None:
         """Wait until a partition has a record at or after its offset in `ends`, or until the timeout.
 
         `seconds` defaults to `poll_interval`, which doubles with each wait, up to a limit, while the inputs are idle.
@@ -129,7 +130,7 @@ class Arrivals:
         finally:
             arrival.cancel()
 
-    async def _await_record(self, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
+    async def _await_record(self, ends: Mapping[Partition, int], seconds: float) -> bool:
         """Return whether a record arrived before the timeout."""
         deadline = monotonic() + seconds
 
@@ -161,7 +162,7 @@ def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
         loop.close()
 
 
-async def _poll_for_new_records(consumer: AsyncConsumer, ends: Mapping[tuple[str, int], int], seconds: float) -> bool:
+async def _poll_for_new_records(consumer: AsyncConsumer, ends: Mapping[Partition, int], seconds: float) -> bool:
     """Poll once and return whether there are new records. If the consumer lags the job, seek to the job's offset."""
     with untraced():
         polling = consumer.poll(timeout=seconds)

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._jobs.description import Description
 
 # How often to check for progress, in seconds.
@@ -23,7 +24,7 @@ POLL = 0.01
 def await_positions(
     client: Connected,
     description: Description,
-    positions: Callable[[], Mapping[tuple[str, int], int]],
+    positions: Callable[[], Mapping[Partition, int]],
     pause: Callable[[float], object],
 ) -> None:
     """Wait until no records remain between a job's positions and the current end offsets of its inputs."""

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._jobs.identity import JobId
 
 
@@ -56,7 +57,7 @@ class JobGroup:
             self._is_own = self._look_up() if lookup is None else lookup.result()
         return self._is_own
 
-    def commits(self, positions: Mapping[tuple[str, int], int]) -> dict[TopicPartition, CommittedOffset]:
+    def commits(self, positions: Mapping[Partition, int]) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit for these positions, or an empty dict if another application owns the group."""
         if not self.is_own() and not self._is_adopted:
             problem = f"does not commit offsets to consumer group {self._job.name!r}, which other consumers use"

@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._jobs.identity import JobId
     from strandline._jobs.runner import BaseRunner
     from strandline._strandline import DataDirTopic, Delivery, Topic, Transaction
@@ -377,7 +378,7 @@ class StateLog(Generic[StateT]):
             delivery = self._producer.send(topic, text, key=key, partition=0)
         self._deliveries.append((topic, delivery))
 
-    def commit(self, state: StateT, offsets: Mapping[tuple[str, int], int] | None = None) -> None:
+    def commit(self, state: StateT, offsets: Mapping[Partition, int] | None = None) -> None:
         """Write the checkpoint and commit the transaction.
 
         The output must reflect every input record before `offsets`. Lag and `catch_up` are measured from these offsets.

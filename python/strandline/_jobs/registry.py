@@ -9,6 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline.errors import KafkaError
 
 # Key prefix of status records in a state topic.
@@ -73,7 +74,7 @@ class Published(NamedTuple):
     owner: str | None
 
 
-def by_topic(offsets: Mapping[tuple[str, int], int]) -> dict[str, dict[str, int]]:
+def by_topic(offsets: Mapping[Partition, int]) -> dict[str, dict[str, int]]:
     """Convert positions to their stored form, nested by topic and partition."""
     nested: dict[str, dict[str, int]] = {}
     for (topic, partition), offset in offsets.items():
@@ -81,7 +82,7 @@ def by_topic(offsets: Mapping[tuple[str, int], int]) -> dict[str, dict[str, int]
     return nested
 
 
-def by_partition(positions: Mapping[str, Mapping[str, int]]) -> dict[tuple[str, int], int]:
+def by_partition(positions: Mapping[str, Mapping[str, int]]) -> dict[Partition, int]:
     """Convert stored positions to a dict keyed by `(topic, partition)`."""
     flat = {}
     for topic, offsets in positions.items():

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
 
 LOG = logging.getLogger("strandline")
 # In seconds: how long a job waits for an input before logging a warning, and the timeout for measuring lag.
@@ -109,9 +110,9 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.has_query_failed = False
 
         # Input offsets: the output reflects all earlier records. The mapping is replaced, never modified.
-        self.positions: Mapping[tuple[str, int], int] = {}
+        self.positions: Mapping[Partition, int] = {}
         # A copy of `positions` that advances only after the counters in `status` have been updated.
-        self._counted_positions: Mapping[tuple[str, int], int] = {}
+        self._counted_positions: Mapping[Partition, int] = {}
 
         self.health = Health()
         self.watchdog = Watchdog()
@@ -257,7 +258,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         if has_recovered or is_first:
             self.publisher.note_change()
 
-    def note_external_commit(self, positions: Mapping[tuple[str, int], int]) -> None:
+    def note_external_commit(self, positions: Mapping[Partition, int]) -> None:
         """Publish the positions of a job whose checkpoint is outside the cluster."""
         try:
             if not self.positions and self._resumes_untagged_group(positions):
@@ -272,7 +273,7 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.positions = dict(positions)
         self.publisher.note_change()
 
-    def _resumes_untagged_group(self, positions: Mapping[tuple[str, int], int]) -> bool:
+    def _resumes_untagged_group(self, positions: Mapping[Partition, int]) -> bool:
         """Return whether the previous run published no status, and left exactly these offsets in the group."""
         first = self.publisher.first
         if self._known_run_ids == {self.id} or (first is not None and first.owner is not None):

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._base.partitions import OffsetRange
 from strandline.scan import Scan
 
 if TYPE_CHECKING:
@@ -18,8 +19,8 @@ if TYPE_CHECKING:
     from strandline._strandline import Topic
 
 _T = TypeVar("_T")
-# Half-open offset ranges `(first, end)`, by partition.
-Ranges: TypeAlias = dict[int, tuple[int, int]]
+# Offset ranges by partition number.
+Ranges: TypeAlias = dict[int, OffsetRange]
 
 # The record metadata columns of a scan. A value field with one of these names gets the prefix `value.`.
 RECORD_COLUMNS = ("partition", "offset", "timestamp", "key", "headers")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
-from typing import Any
+from typing import Any, TypeAlias
 from uuid import UUID
 
 from strandline._schemas import kinds
@@ -14,13 +14,16 @@ from strandline._sending.reduction import MISSING, plain
 
 _EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
 
+# A type tag, a tag-specific string such as a time zone or class name, and a simpler value.
+_ReducedValue: TypeAlias = tuple[str, str, Any]
+
 
 def _nanos(duration: dt.timedelta, finer: object = None) -> int:
     micros = (duration.days * 86_400 + duration.seconds) * 10**6 + duration.microseconds
     return micros * 1000 + int(getattr(finer, "nanosecond", 0))
 
 
-def reduced(value: Any) -> tuple[str, str, Any]:
+def reduced(value: Any) -> _ReducedValue:
     """Reduce an object to a type tag, a tag-specific string and a simpler value. Times become nanoseconds."""
     value_type = type(value)
     match value:

@@ -7,14 +7,17 @@ import json
 import sys
 from collections.abc import Mapping, ValuesView
 from decimal import Decimal
-from typing import Any
+from typing import Any, TypeAlias
 from uuid import UUID
 
 MISSING = ("NoneType", "NAType", "NaTType", "MaskedConstant")
 _INTERVALS = ("DateOffset", "relativedelta", "MonthDayNano")
 
+# A tag and its payload, as listed in `plain`. This is a plain tuple because one is built per value.
+_TaggedValue: TypeAlias = tuple[str, Any]
 
-def plain(value: Any, is_key: bool = False) -> tuple[str, Any]:
+
+def plain(value: Any, is_key: bool = False) -> _TaggedValue:
     """Reduce an object for the JSON writer, which supports only exact built-in types.
 
     Returns
@@ -88,7 +91,7 @@ def is_list(value: object) -> bool:
     return isinstance(value, (list, tuple, set, frozenset, ValuesView, *pandas_types))
 
 
-def _reduce_numpy(value: Any, is_key: bool) -> tuple[str, Any]:
+def _reduce_numpy(value: Any, is_key: bool) -> _TaggedValue:
     """Reduce a NumPy array or scalar to a tag and a payload, like `plain`.
 
     The dtype kind "f" is a float, "m" a timedelta and "M" a datetime.

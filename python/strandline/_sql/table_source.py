@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._jobs.runner import BaseRunner
     from strandline._sql.syntax import Name
 
@@ -121,7 +122,7 @@ class TableSource:
         self._state_topics = [state_topic_of(job) for job, _ in job_tables.jobs_of(self._name, known)]
         # The end offsets of the upstream job's state topics before the last lookup. Any later record may be a new
         # checkpoint.
-        self.seen_ends: dict[tuple[str, int], int] = {}
+        self.seen_ends: dict[Partition, int] = {}
         self._written_version: _WrittenVersion | None = None
         self._looked_up_at = 0.0
 

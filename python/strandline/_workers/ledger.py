@@ -29,10 +29,9 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
     from contextlib import AbstractContextManager
 
+    from strandline._base.partitions import OffsetRange, Partition
     from strandline._strandline import Message
 
-# A topic name and partition number.
-Partition: TypeAlias = tuple[str, int]
 # An inclusive range of consecutive offsets.
 Range: TypeAlias = tuple[int, int]
 
@@ -58,7 +57,7 @@ class _PartitionProgress:
         # Ranges completed before this member was assigned the partition, in reverse order.
         self.inherited_done_ranges = inherited[::-1]
 
-    def offset_to_commit(self, also_done: Iterable[tuple[int, int]] = ()) -> CommittedOffset:
+    def offset_to_commit(self, also_done: Iterable[OffsetRange] = ()) -> CommittedOffset:
         # Other threads admit and finish messages concurrently. Reading in this order ensures that no message appears
         # done early.
         inherited, end, epoch = self.inherited_done_ranges[::-1], self.next_offset, self.leader_epoch
@@ -183,7 +182,7 @@ class Ledger:
 
     def offsets_with(self, messages: list[Message]) -> dict[TopicPartition, CommittedOffset]:
         """Return the offsets to commit for the partitions of these messages, treating the messages as done."""
-        done: dict[Partition, list[tuple[int, int]]] = {}
+        done: dict[Partition, list[OffsetRange]] = {}
         for name, first, end, _, _ in _offset_ranges(messages):
             done.setdefault(name, []).append((first, end))
 

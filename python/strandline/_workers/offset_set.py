@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from strandline._base.partitions import OffsetRange
 
 
 class OffsetSet:
@@ -34,7 +38,7 @@ class OffsetSet:
         snapshot._bounds = self._bounds.copy()
         return snapshot
 
-    def ranges(self) -> list[tuple[int, int]]:
+    def ranges(self) -> list[OffsetRange]:
         """Return the first offset and the end of each range, in ascending order."""
         return list(zip(self._bounds[::2], self._bounds[1::2], strict=True))
 

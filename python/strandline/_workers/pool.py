@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
 
 from strandline._base.clock import monotonic
 from strandline._workers.control import TICK
@@ -38,6 +38,8 @@ LOG = logging.getLogger("strandline")
 CURRENT_MESSAGES: ContextVar[list[Any] | None] = ContextVar("strandline_messages", default=None)
 
 T = TypeVar("T")
+# The numbers of done and failed messages. This is a plain tuple because one may be built per message.
+DoneAndFailedCounts: TypeAlias = tuple[int, int]
 
 
 class Outcomes(Protocol[T]):
@@ -52,7 +54,7 @@ class Outcomes(Protocol[T]):
     def is_closing(self) -> bool:
         """Return whether the application is closing the client, along with the producers that handlers use."""
 
-    def count(self, messages: list[T], *, is_done: bool) -> tuple[int, int]:
+    def count(self, messages: list[T], *, is_done: bool) -> DoneAndFailedCounts:
         """Return how many messages count as done, and how many as failed, after their final attempt."""
 
     async def is_committed(self, messages: list[T]) -> bool:

@@ -37,8 +37,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
     from typing import Literal, TypeAlias
 
+    from strandline._base.partitions import Partition
     from strandline._strandline import Consumer
-    from strandline._workers.ledger import Partition
+    from strandline._workers.pool import DoneAndFailedCounts
     from strandline._workers.schedule import OrderingKey, Task
     from strandline.scan import Progress
     from strandline.types import ProcessResult
@@ -498,7 +499,7 @@ class Processor(Runner[Message]):
         """Return whether the consumer's client is being closed."""
         return self.consumer._is_close_requested()
 
-    def count(self, messages: list[Message], *, is_done: bool) -> tuple[int, int]:
+    def count(self, messages: list[Message], *, is_done: bool) -> DoneAndFailedCounts:
         """Return how many messages count as done, and how many as failed, after their final attempt."""
         return (len(messages), 0) if is_done else (0, len(messages))
 

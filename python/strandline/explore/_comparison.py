@@ -18,6 +18,7 @@ from strandline.explore._run import committed
 if TYPE_CHECKING:
     from collections.abc import Collection, Hashable, Mapping, Sequence
 
+    from strandline._base.partitions import Partition
     from strandline._strandline import Cluster, Message
     from strandline.results import Differences
 
@@ -121,7 +122,7 @@ def pairs(
 
 
 def _multi_partition_keys(messages: Sequence[Message]) -> set[bytes | None]:
-    first_partitions: dict[bytes | None, tuple[str, int]] = {}
+    first_partitions: dict[bytes | None, Partition] = {}
     keys = set()
     for message in messages:
         partition = (message.topic, message.partition)

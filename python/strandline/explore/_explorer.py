@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from strandline._strandline import Cluster
     from strandline.explore._launcher import Launcher
     from strandline.explore._run import Run
-    from strandline.explore._schedule import Kind, Schedule
+    from strandline.explore._schedule import Kind, Schedule, SourceLine
     from strandline.explore._verdicts import Expectation
 
 _OUT_OF_SCOPE = (
@@ -88,7 +88,7 @@ class Explorer:
         self._expected_work: list[object] = []
         self._is_outcome_a_set = False
         # Traced lines by event type: "function" (in a called function), "line" (executed) and "idle".
-        self._lines_by_event: dict[str, set[tuple[str, int]]] = defaultdict(set)
+        self._lines_by_event: dict[str, set[SourceLine]] = defaultdict(set)
         # After a run loses or duplicates work, how many seconds to wait for concurrent runs, which may be stuck.
         self._concurrent_run_timeout = 0.0
 

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
 
     from strandline.explore._run import Run
+    from strandline.explore._schedule import SourceLine
     from strandline.explore._trial import Trial
 
 # A stall of this many seconds lets each client timer fire several times.
@@ -35,7 +36,7 @@ class Rules:
 class BaselineProfile:
     """The program's behavior, as observed in the fault-free runs."""
 
-    def __init__(self, baseline: Sequence[Trial] = (), steady: Collection[tuple[str, int]] = ()) -> None:
+    def __init__(self, baseline: Sequence[Trial] = (), steady: Collection[SourceLine] = ()) -> None:
         """Summarize fault-free runs. `steady` holds the lines that do real work, as opposed to idle polling."""
         self.steady_lines = steady
         # In the first run, the program's clients keep their own timers.

@@ -24,6 +24,8 @@ AT_LINES: tuple[Kind, ...] = ("stall", "kill", "zombie", "raise")
 COMMITS = ("OffsetCommit", "TxnOffsetCommit")
 # The APIs whose requests are crash points.
 WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "ShareAcknowledge")
+# A source file and line number.
+SourceLine: TypeAlias = tuple[str, int]
 
 
 class Line(NamedTuple):

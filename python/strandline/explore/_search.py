@@ -15,7 +15,7 @@ from strandline.explore._schedule import AT_LINES, KINDS, Commit, Fault, Line, N
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping, Sequence
 
-    from strandline.explore._schedule import Kind, Point, Schedule
+    from strandline.explore._schedule import Kind, Point, Schedule, SourceLine
 
 T = TypeVar("T")
 
@@ -35,8 +35,8 @@ class Points(NamedTuple):
 
     points: list[Point]
     short_file_names: dict[str, str]
-    steady: frozenset[tuple[str, int]]
-    working: frozenset[tuple[str, int]]
+    steady: frozenset[SourceLine]
+    working: frozenset[SourceLine]
     varying: list[str]
 
 
@@ -53,7 +53,7 @@ def short_names(paths: Collection[str]) -> dict[str, str]:
     return names
 
 
-def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = ()) -> Points:
+def common(runs: Sequence[Sequence[Point]], idle: Collection[SourceLine] = ()) -> Points:
     """Return the crash points common to the fault-free `runs`, whose lines are given with full paths.
 
     A line qualifies if it executes equally often in every run and is not `idle`. For other lines, only executions with
@@ -85,7 +85,7 @@ def common(runs: Sequence[Sequence[Point]], idle: Collection[tuple[str, int]] = 
     return Points(named(points, short_file_names, steady), short_file_names, steady, working_lines, varying)
 
 
-def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[tuple[str, int]]) -> list[Point]:
+def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[SourceLine]) -> list[Point]:
     """Filter `points` to requests, steady lines and other lines' executions with a record, and shorten file names."""
     return [
         point._replace(file=files[point.file]) if isinstance(point, Line) else point
@@ -94,7 +94,7 @@ def named(points: Iterable[Point], files: Mapping[str, str], steady: Collection[
     ]
 
 
-def unreached(lines: Collection[tuple[str, int]]) -> list[str]:
+def unreached(lines: Collection[SourceLine]) -> list[str]:
     """Return the names of lines that never ran, merging consecutive lines into ranges."""
     files = short_names({file for file, _ in lines})
     names = []

@@ -21,7 +21,7 @@ import traceback
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, TypeAlias
 
 from strandline.explore import _tasks as tasks
 from strandline.explore._schedule import Line
@@ -35,9 +35,12 @@ if TYPE_CHECKING:
     from types import CodeType, FrameType
 
     from strandline.explore._run import Run
-    from strandline.explore._schedule import Fault
+    from strandline.explore._schedule import Fault, SourceLine
 
 _LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolve().parents[1]
+
+# A source file, a line number, and whether only executions that process a record are counted.
+_HitKey: TypeAlias = tuple[str, int, bool]
 
 
 class LaunchRequest(NamedTuple):
@@ -96,10 +99,10 @@ class Tracer:
 
         self._is_traced = functools.cache(self._should_trace)
         self._seen_functions: set[CodeType] = set()
-        self._hit_counts: Counter[tuple[str, int, bool]] = Counter()
+        self._hit_counts: Counter[_HitKey] = Counter()
         # The poll count at each line's last execution, and the lines that run after every empty poll.
-        self._poll_count_by_line: dict[tuple[str, int], int] = {}
-        self._idle_lines: set[tuple[str, int]] = set()
+        self._poll_count_by_line: dict[SourceLine, int] = {}
+        self._idle_lines: set[SourceLine] = set()
         self._marker_numbers = itertools.count()
         # The task to stall when it next calls library code that can suspend it.
         self._task_to_stall: Task[Any] | None = None

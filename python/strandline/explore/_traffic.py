@@ -14,6 +14,7 @@ from strandline.explore._schedule import COMMITS, WRITES, Commit, Nth
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from strandline._base.partitions import Partition
     from strandline.explore._schedule import Point
     from strandline.results import Request
 
@@ -58,7 +59,7 @@ class Traffic:
         self._claimed_requests: set[int] = set()
         self.request_span_by_group: dict[str, RequestSpan] = {}
         self._fetch_numbers: list[int] = []
-        self._fetched_partitions: set[tuple[str, int]] = set()
+        self._fetched_partitions: set[Partition] = set()
         self._inputs: set[Input] = set()
         self._progress_events: set[tuple[object, ...]] = set()
 

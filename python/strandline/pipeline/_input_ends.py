@@ -6,6 +6,7 @@ import logging
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from strandline._base.partitions import Partition
     from strandline._jobs.topics import Ranges
     from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._inputs import Reader
@@ -121,7 +122,7 @@ class InputEnds:
                 raise self._readers[name].cursor.truncated(partition, read_to, high_watermarks[key])
         return [key for key in candidates if high_watermarks[key] == buffers[key].next_offset]
 
-    def seen_ends(self) -> dict[tuple[str, int], int]:
+    def seen_ends(self) -> dict[Partition, int]:
         """Return the end offsets that the last micro-batch saw in the `rows` inputs and their watermark topics."""
         ends = {(self._spec.rows[name].topic, partition): end for (name, partition), end in self.known_ends.items()}
         return ends | {

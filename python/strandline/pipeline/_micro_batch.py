@@ -31,10 +31,11 @@ from strandline.scan import Committed
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from strandline._base.partitions import Partition
     from strandline._jobs.arrivals import Arrivals
     from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._partition_buffer import PartitionId
-    from strandline.pipeline._read_ahead import Parts
+    from strandline.pipeline._read_ahead import InputRanges, Parts
     from strandline.pipeline._writer import MicroBatchWriter, PipelineState
 
 LOG = logging.getLogger("strandline")
@@ -217,7 +218,7 @@ class MicroBatchLoop:
 
     def _unread_for_windows(
         self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], share_bytes: int
-    ) -> dict[PartitionId, tuple[int, int]]:
+    ) -> InputRanges:
         """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
         buffers = self.windows.buffers
         max_rows = max(1, self.spec.batch_rows // len(buffers))
@@ -243,7 +244,7 @@ class MicroBatchLoop:
     def _run_micro_batch(
         self,
         parts: Parts,
-        ranges: dict[PartitionId, tuple[int, int]],
+        ranges: InputRanges,
         targets: dict[PartitionId, int],
         ends: dict[PartitionId, int],
         *,
@@ -370,9 +371,9 @@ class MicroBatchLoop:
             "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }
 
-    def _group_offsets(self) -> dict[tuple[str, int], int]:
+    def _group_offsets(self) -> dict[Partition, int]:
         """Return the offset up to which every input has read each topic partition."""
-        offsets: dict[tuple[str, int], int] = {}
+        offsets: dict[Partition, int] = {}
         for (name, partition), buffer in self.windows.buffers.items():
             key = (self.spec.rows[name].topic, partition)
             read_to = max(buffer.next_offset, buffer.checked_offset)

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._clocks import PartitionClocks
     from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._partition_buffer import PartitionId
+    from strandline.pipeline._read_ahead import InputRanges
     from strandline.pipeline._watermark_reader import WatermarkReader
     from strandline.pipeline._windows import Windows
 
@@ -80,7 +81,7 @@ class ProgressReport:
         names = ", ".join(sorted({repr(name) for reader in readers for name in reader.upstream.writers}))
         return f"; the windows wait for the watermarks of pipeline {names}" if names else ""
 
-    def failure_note(self, ranges: dict[PartitionId, tuple[int, int]]) -> str:
+    def failure_note(self, ranges: InputRanges) -> str:
         """Return the note for an exception that the query raises after these offset ranges were read."""
         described = [
             f"{self._spec.rows[name].topic}-{index} from {start} to {end}"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
+from strandline._base.partitions import OffsetRange
 from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._merge import PartitionRows
 from strandline.pipeline._partition_buffer import PartitionId
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
 
 Parts = dict[PartitionId, PartitionRows]
-InputRanges = dict[PartitionId, tuple[int, int]]
+InputRanges = dict[PartitionId, OffsetRange]
 
 # Without windows, each partition is read at least this far ahead, or `batch_rows` if that is less.
 _MIN_READ_AHEAD_ROWS = 1024

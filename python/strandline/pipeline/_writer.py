@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import WatermarkRecord
 
@@ -140,7 +141,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
         results: list[tuple[str, pa.Table]],
         rejected: list[pa.Table],
         state: PipelineState,
-        offsets: Mapping[tuple[str, int], int],
+        offsets: Mapping[Partition, int],
         marks: Mapping[str, WatermarkRecord],
         changes: Sequence[StateChanges] = (),
     ) -> None:

@@ -34,6 +34,8 @@ _NULL, _UNCHANGED = b"nu"
 
 # A row's column values, in text format.
 Row = list[bytes | None]
+# A row before and after a change. Each is `None` if the message does not contain the complete row.
+OldAndNewRows = tuple[Row | None, Row | None]
 
 
 def _error(result: Any) -> psycopg.Error:
@@ -172,7 +174,7 @@ def truncated(message: bytes) -> tuple[int, ...]:
     return struct.unpack_from(f">{count}I", message, START + 6)
 
 
-def rows(message: bytes) -> tuple[Row | None, Row | None]:
+def rows(message: bytes) -> OldAndNewRows:
     """Return a change's complete old row and its new row. Unchanged TOASTed values are copied from the old row."""
     # The first row is tagged `N` (new), `O` (the complete old row) or `K` (only the old key).
     tag = message[START + 5 : START + 6]

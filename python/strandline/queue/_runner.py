@@ -24,6 +24,7 @@ from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
     from strandline._strandline import NativeQueue
+    from strandline._workers.pool import DoneAndFailedCounts
     from strandline._workers.rules import Rules
 
 LOG = logging.getLogger("strandline")
@@ -138,7 +139,7 @@ class QueueRunner(Runner[QueueMessage]):
         """Return whether the queue or its client is being closed."""
         return self.native.ended
 
-    def count(self, jobs: list[QueueMessage], *, is_done: bool) -> tuple[int, int]:
+    def count(self, jobs: list[QueueMessage], *, is_done: bool) -> DoneAndFailedCounts:
         """Return how many messages count as done, and how many as failed. Released messages count as neither."""
         outcomes = [self._declined_outcomes.pop(id(job), is_done) for job in jobs]
         return outcomes.count(True), outcomes.count(False)

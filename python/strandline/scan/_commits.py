@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import warnings
 from contextlib import contextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from strandline._base.progress import reported
 from strandline.errors import InvalidRequestError, OffsetOutOfRangeError
@@ -15,6 +15,9 @@ if TYPE_CHECKING:
 
     from strandline._base.progress import Progress
     from strandline._strandline import NativeBatch, NativeBatches, NativeScan
+
+# A partition number, start offset and end offset, as in `NativeScan.ranges`.
+_PartitionRange: TypeAlias = tuple[int, int, int]
 
 _forks = 0
 
@@ -102,7 +105,7 @@ def _report_unread(scan: NativeScan) -> None:
     )
 
 
-def _has_rows(scan: NativeScan, ranges: list[tuple[int, int, int]]) -> bool:
+def _has_rows(scan: NativeScan, ranges: list[_PartitionRange]) -> bool:
     """Return whether these offsets contain a row, rather than only transaction markers or aborted records."""
     records = scan.failing_at_gaps()
     try:

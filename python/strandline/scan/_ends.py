@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import operator
 import sys
-from typing import TYPE_CHECKING, SupportsIndex
+from typing import TYPE_CHECKING, SupportsIndex, TypeAlias
 
 from strandline._base.optional import needs
 from strandline.scan import _reading as reading
 
 if TYPE_CHECKING:
     from strandline._strandline import NativeScan
+
+# A record's timestamp (-1 if it has none), and its offset.
+_TimeAndOffset: TypeAlias = tuple[int, int]
 
 
 class UncheckedEnds(dict[int, int]):
@@ -36,7 +39,7 @@ def last(scan: NativeScan, rows: int) -> NativeScan:
     table = reading.table(scan.untracked().within(ranges).records(), views=False)
     times = table["timestamp"].cast(pyarrow.int64()).fill_null(-1).to_pylist()
 
-    remaining: dict[int, list[tuple[int, int]]] = {}
+    remaining: dict[int, list[_TimeAndOffset]] = {}
     for partition, time, offset in zip(table["partition"].to_pylist(), times, table["offset"].to_pylist(), strict=True):
         remaining.setdefault(partition, []).append((time, offset))
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._jobs.topics import Ranges
     from strandline._sql.syntax import Name
     from strandline._strandline import NativeScan
@@ -160,7 +161,7 @@ class LiveQuery:
             source.found = locations[name]
         self._state_ends.update(ends)
 
-    def seen_ends(self) -> dict[tuple[str, int], int]:
+    def seen_ends(self) -> dict[Partition, int]:
         """Return the end offsets seen by the last `poll`. For a job's tables, use those of its state topic."""
         ends = {}
         for name, log in self._log_scans.items():
@@ -210,9 +211,9 @@ class LiveQuery:
                 table.rows.sync()
             self._define_input(name, table.query(gathered=name in gathered))
 
-    def read_ends(self) -> dict[tuple[str, int], int]:
+    def read_ends(self) -> dict[Partition, int]:
         """Return the offsets up to which every input of a partition has been read."""
-        offsets: dict[tuple[str, int], int] = {}
+        offsets: dict[Partition, int] = {}
         for table in self.inputs.values():
             for partition, (_, end) in table.ranges.items():
                 key = (table.source.topic.name, partition)

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline._jobs.watchdog import Obstacle
     from strandline._sql.syntax import Name
     from strandline._sql.view_tables import ViewState
@@ -200,7 +201,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
 
 def _lag(query: LiveQuery, state: ViewState) -> int:
     """Return the number of input records after a checkpoint. A record that several inputs read counts once."""
-    lags: dict[tuple[str, int], int] = {}
+    lags: dict[Partition, int] = {}
     for table in query.inputs.values():
         topic = table.source.topic.name
         saved = state.get("offsets", {}).get(topic, {})
