@@ -16,7 +16,15 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # Errors that brokers and managed services return when they reject a topic config.
 REJECTIONS = (errors.PolicyViolationError, errors.InvalidConfigError, errors.InvalidRequestError)
-_logged_checks: set[tuple[str, str, str]] = set()
+
+
+class _SkippedCheck(NamedTuple):
+    bootstrap_servers: str
+    topic: str
+    check: str
+
+
+_logged_checks: set[_SkippedCheck] = set()
 
 
 class TopicConfigs(NamedTuple):
@@ -86,7 +94,7 @@ def warn_of_skipped_check(topic: str, check: str) -> None:
 
 def warn_once(client: Connected, topic: str, check: str) -> None:
     """Log a skipped check only once per cluster and topic, because jobs repeat checks in every micro-batch."""
-    key = (client.bootstrap_servers, topic, check)
+    key = _SkippedCheck(client.bootstrap_servers, topic, check)
     if key not in _logged_checks:
         _logged_checks.add(key)
         warn_of_skipped_check(topic, check)

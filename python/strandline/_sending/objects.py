@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from itertools import chain, pairwise
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 from uuid import UUID
 
 from strandline._sending.reduction import MISSING, is_list, plain
@@ -27,9 +27,6 @@ from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:
     import pyarrow
-
-# A union child's name, row indexes and values.
-_UnionChild: TypeAlias = tuple[str, list[int], "pyarrow.Array"]
 
 _NONE = type(None)
 _SINGLE = frozenset([_NONE, bool, int, float, str, bytes, dt.date, Decimal, UUID])
@@ -40,6 +37,14 @@ NUMBERS = frozenset([int, float, "float32", "float16"])
 _CHILDREN = 100
 # Building and writing an array takes over 50 µs. An absent cell costs about 0.1 µs and five bytes.
 _CELLS_PER_ARRAY = 400
+
+
+class _UnionChild(NamedTuple):
+    """One child of a dense union: the indexes of the rows that it holds, and their values."""
+
+    name: str
+    row_indexes: list[int]
+    values: pyarrow.Array
 
 
 class Absent:
@@ -294,13 +299,13 @@ class Typed:
             return pa.nulls(len(cells))
 
         children = [
-            (label, child_rows, pa.repeat(math.nan if label == "nan" else None, len(child_rows)))
+            _UnionChild(label, child_rows, pa.repeat(math.nan if label == "nan" else None, len(child_rows)))
             for label, child_rows in special_rows.items()
         ]
         children += self._value_children(cells, rows_by_kind)
         if may_be_text:
             # Add an empty string child, because the common supertype of string and any other type is string.
-            children.append(("text", [], pa.array([], pa.string())))
+            children.append(_UnionChild("text", [], pa.array([], pa.string())))
         return _union(children, len(cells))
 
     def _rows_by_kind(self, cells: Sequence[Any], *, has_floats: bool, separates_nan: bool) -> dict[object, list[int]]:
@@ -324,14 +329,15 @@ class Typed:
         children: list[_UnionChild] = []
         if len(rows) <= _CHILDREN:
             for kind, child_rows in rows.items():
-                children.append(("one", child_rows, self._array_of_kind(kind, [cells[row] for row in child_rows])))
+                values = self._array_of_kind(kind, [cells[row] for row in child_rows])
+                children.append(_UnionChild("one", child_rows, values))
             return children
 
         row_groups = list(rows.values())
         kinds_per_child = math.ceil(len(rows) / _CHILDREN)
         for start in range(0, len(row_groups), kinds_per_child):
             child_rows = [row for group in row_groups[start : start + kinds_per_child] for row in group]
-            children.append(("several", child_rows, self.column([cells[row] for row in child_rows])))
+            children.append(_UnionChild("several", child_rows, self.column([cells[row] for row in child_rows])))
         return children
 
     def _array_of_kind(self, kind: object, cells: list[Any]) -> pyarrow.Array:
@@ -450,7 +456,10 @@ def _with_nan_apart(floats: pyarrow.Array) -> pyarrow.Array:
 
     valid_rows = pc.indices_nonzero(floats.is_valid()).to_pylist()
     nan_rows = pc.indices_nonzero(floats.is_null()).to_pylist()
-    children = [("nan", nan_rows, pa.repeat(math.nan, len(nan_rows))), ("one", valid_rows, floats.drop_null())]
+    children = [
+        _UnionChild("nan", nan_rows, pa.repeat(math.nan, len(nan_rows))),
+        _UnionChild("one", valid_rows, floats.drop_null()),
+    ]
     return _union(children, len(floats))
 
 

@@ -113,10 +113,17 @@ def columns_of(shape: Shape, *uses: str) -> list[Column]:
     return [column for column in columns if column.use in uses]
 
 
-def precision_and_scale(modifier: int) -> tuple[int, int]:
+class NumericDigits(NamedTuple):
+    """The two parameters of `numeric(precision, scale)`."""
+
+    precision: int
+    scale: int
+
+
+def precision_and_scale(modifier: int) -> NumericDigits:
     """Decode the precision and scale from a `numeric` type modifier. The scale is a signed 11-bit number."""
     bits = modifier - 4
-    return bits >> 16, ((bits & 0x7FF) ^ 1024) - 1024
+    return NumericDigits(precision=bits >> 16, scale=((bits & 0x7FF) ^ 1024) - 1024)
 
 
 def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[list[int]] | None:
@@ -134,7 +141,7 @@ def spelling_of(key: Sequence[str], types: Mapping[str, Sequence[int]]) -> list[
         elif type_oid in (TEXT, VARCHAR):
             spelling.append([TEXT])
         elif type_oid == NUMERIC and modifier >= 0:
-            spelling.append([NUMERIC, precision_and_scale(modifier)[1], 0])
+            spelling.append([NUMERIC, precision_and_scale(modifier).scale, 0])
         else:
             spelling.append([type_oid, modifier])
     return spelling

@@ -40,7 +40,14 @@ class Found(NamedTuple):
     live_records: NativeScan
 
 
-def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
+class JobReference(NamedTuple):
+    """A table name, split into the job that it refers to and the remaining parts."""
+
+    job: str
+    rest: Name
+
+
+def jobs_of(name: Name, known: Collection[str]) -> Iterable[JobReference]:
     """Yield each job with a state topic that a name may refer to, together with the rest of the name."""
     meanings = [(name[0], name[1:])] if len(name) > 1 else []
     if len(name) == 2 and name[0].lower() == "views":
@@ -53,7 +60,7 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[tuple[str, Name]]:
         else:
             matches = [candidate for candidate in known if candidate.lower() == topic.lower()]
         if len(matches) == 1:
-            yield matches[0][: len(job)], rest
+            yield JobReference(matches[0][: len(job)], rest)
 
 
 def find(client: Readable, names: Iterable[Name], known: Collection[str]) -> dict[Name, Found]:

@@ -132,7 +132,14 @@ def _connect_and_parse(duckdb: Any, query: str) -> _ParsedQuery:
     return _ParsedQuery(connection, read)
 
 
-def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+class QueryKeywords(NamedTuple):
+    """A query's keyword arguments, split into read options and named tables."""
+
+    options: dict[str, Any]
+    tables: dict[str, Any]
+
+
+def options_and_tables(keywords: dict[str, Any]) -> QueryKeywords:
     """Split keywords into options and tables. A table may share an option's name, so the value's type decides."""
     options = {}
     tables = {}
@@ -146,7 +153,7 @@ def options_and_tables(keywords: dict[str, Any]) -> tuple[dict[str, Any], dict[s
         if name not in _OPTIONS and _is_plain(value):
             advice = f"a keyword must be a table, or one of start, end, {', '.join(_OPTIONS)}"
             raise TypeError(f"{name} is {value!r}: {advice}")
-    return options, tables
+    return QueryKeywords(options, tables)
 
 
 def _is_plain(value: object) -> bool:

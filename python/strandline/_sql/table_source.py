@@ -119,7 +119,7 @@ class TableSource:
         self._key = key
 
         known = runner.client.topics(internal=True)
-        self._state_topics = [state_topic_of(job) for job, _ in job_tables.jobs_of(self._name, known)]
+        self._state_topics = [state_topic_of(reference.job) for reference in job_tables.jobs_of(self._name, known)]
         # The end offsets of the upstream job's state topics before the last lookup. Any later record may be a new
         # checkpoint.
         self.seen_ends: dict[Partition, int] = {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
 import pyarrow as pa
@@ -85,7 +85,14 @@ def _escaped(text: str, hive_paths: bool) -> str:
     return escaped
 
 
-def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Iterator[tuple[pa.ChunkedArray, str]]:
+class InvalidRows(NamedTuple):
+    """A mask of the rows that cannot be exported, and the reason."""
+
+    mask: pa.ChunkedArray
+    reason: str
+
+
+def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Iterator[InvalidRows]:
     """Yield a row mask and a reason for each partition value that cannot round-trip through a directory name."""
     for column in spec.partition_columns:
         cells = rows[column]
@@ -96,7 +103,7 @@ def misfits(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool = True) -> Ite
         for text in pc.unique(cells).drop_null().to_pylist():
             problem = _partition_value_problem(spec, column, text, hive_paths=hive_paths)
             if problem is not None:
-                yield pc.equal(cells, text).fill_null(False), f"its {column} {problem}"
+                yield InvalidRows(pc.equal(cells, text).fill_null(False), f"its {column} {problem}")
 
 
 def _partition_value_problem(spec: ExportSpec, column: str, text: str, *, hive_paths: bool) -> str | None:
@@ -113,11 +120,18 @@ def _partition_value_problem(spec: ExportSpec, column: str, text: str, *, hive_p
     return None
 
 
-def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[tuple[list[str], pa.Table]]:
+class DirectoryRows(NamedTuple):
+    """The directory names that form a partition's path, and its rows."""
+
+    path: list[str]
+    rows: pa.Table
+
+
+def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Iterator[DirectoryRows]:
     """Yield each partition's path and its rows, in their original order and without the partition columns."""
     names = spec.partition_columns
     if not names:
-        yield [], rows
+        yield DirectoryRows(path=[], rows=rows)
         return
 
     keys = pa.table([*rows.select(names).columns, row_numbers(rows.num_rows)], [*names, OWN])
@@ -134,5 +148,5 @@ def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Itera
     first_row = 0
     for row_count, *values in zip(row_counts, *value_strings, strict=True):
         path = [directory_name(name, value, hive_paths=hive_paths) for name, value in zip(names, values, strict=True)]
-        yield path, rows.slice(first_row, row_count)
+        yield DirectoryRows(path, rows.slice(first_row, row_count))
         first_row += row_count

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._partition_buffer import PartitionId
     from strandline.pipeline._read_ahead import InputRanges, Parts
-    from strandline.pipeline._writer import MicroBatchWriter, PipelineState
+    from strandline.pipeline._writer import MicroBatchWriter, PipelineState, TopicResult
 
 LOG = logging.getLogger("strandline")
 # The polling interval, in seconds, for events that produce no record, such as an idle timeout.
@@ -340,7 +340,7 @@ class MicroBatchLoop:
             LOG.log(logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, message)
         self.writer.settle_all()
 
-    def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
+    def _commit(self, results: list[TopicResult], rejected: list[pa.Table]) -> None:
         checkpoint = self._checkpoint()
         offsets = self._group_offsets()
 

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._read_ahead import InputRanges
     from strandline.pipeline._watermark_reader import WatermarkReader
     from strandline.pipeline._windows import Windows
+    from strandline.pipeline._writer import TopicResult
 
 # The number of seconds without progress after which the cause of a stall is logged.
 STALL_SECONDS = 5.0
@@ -90,18 +91,18 @@ class ProgressReport:
         offsets = f"; it had read offsets of {', '.join(described[:8])}" if described else ""
         return f"Pipeline {self._spec.name!r} wrote no output for this micro-batch{offsets}."
 
-    def report_commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
+    def report_commit(self, results: list[TopicResult], rejected: list[pa.Table]) -> None:
         """Update the status after a commit, and log its rejected rows."""
         reporter = self._reporter
         windows = self._windows
         if results:
-            reporter.newest = newest_rows(results[-1][1])
+            reporter.newest = newest_rows(results[-1].rows)
 
         status = reporter.status
         reporter.report(
             read=status.read + windows.rows_read,
             used=status.used + windows.rows_used,
-            written=status.written + sum(table.num_rows for _, table in results),
+            written=status.written + sum(result.rows.num_rows for result in results),
             rejected=status.rejected + sum(table.num_rows for table in rejected),
             waiting=windows.waiting,
             closed=None if windows.closed is None else windows.closed + self._spec.overlap,

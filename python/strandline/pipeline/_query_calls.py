@@ -13,6 +13,7 @@ from strandline.pipeline._outputs import note_key
 from strandline.pipeline._query import NO_TOPIC, column_errors
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._windows import Call
+from strandline.pipeline._writer import TopicResult
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -61,7 +62,7 @@ class QueryCalls:
         for name, table in self._tables.items():
             table.read(self.table_ends(name))
 
-    def run(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
+    def run(self, call: Call, failure_note: str) -> list[TopicResult]:
         """Run the query for one call, and return its non-empty results by topic."""
         empty = {name: self._readers[name].empty() for name in self._spec.rows}
         written = []
@@ -74,7 +75,7 @@ class QueryCalls:
                 mark.note(table, Call({}, call.start, call.end + self._spec.overlap), self._spec.time_names())
         return written
 
-    def _run_call(self, call: Call, failure_note: str) -> list[tuple[str, pa.Table]]:
+    def _run_call(self, call: Call, failure_note: str) -> list[TopicResult]:
         """Run the query on one call's rows, update the states, and return the non-empty results by topic."""
         empty_inputs = {name: self._readers[name].empty() for name in self._spec.rows}
         tables = {name: table.update(self.table_ends(name)) for name, table in self._tables.items()}
@@ -101,7 +102,7 @@ class QueryCalls:
         self.batching_check.check(call, results, empty_inputs, run)
         self.has_called_query = True
         self._has_tried_query = True
-        return [(topic, table) for topic, table in results.items() if table.num_rows]
+        return [TopicResult(topic, table) for topic, table in results.items() if table.num_rows]
 
     def try_query(self) -> None:
         """Run the SQL on empty inputs to report errors early, because the first window may not close for a day."""

@@ -32,7 +32,7 @@ class Sql(NamedTuple):
 def parsed(text: str) -> Sql:
     """Analyze a SQL query. Syntax errors are ignored here, and reported by the first call."""
     duckdb = needs("duckdb", "a SQL pipeline")
-    words = frozenset(word for _, word in _words(duckdb, text))
+    words = frozenset(word.text for word in _words(duckdb, text))
     with closing(duckdb.connect()) as connection:
         try:
             statements = [(statement.type.name, statement.query) for statement in connection.extract_statements(text)]
@@ -60,7 +60,7 @@ def _reads_windows(duckdb: Any, connection: Any, statements: list[str]) -> bool:
     """Return whether the statements read a table named `windows` before they create one."""
     reads_windows = False
     for statement in statements:
-        pairs = {*pairwise(word for _, word in _words(duckdb, statement))}
+        pairs = {*pairwise(word.text for word in _words(duckdb, statement))}
         if any(first in ("pivot", "unpivot") for first, _ in pairs):
             # DuckDB cannot serialize a PIVOT, whose columns depend on the data, so match tokens instead.
             is_named = any((word, "windows") in pairs for word in ("from", "join", "pivot", "unpivot"))
@@ -84,16 +84,23 @@ def parse_all(texts: Iterable[str]) -> Sql:
     )
 
 
-def _words(duckdb: Any, text: str) -> Iterator[tuple[int, str]]:
-    """Yield the byte position and lowercase text of each identifier and keyword."""
+class _Word(NamedTuple):
+    """A lowercase identifier or keyword, and its byte position in the query."""
+
+    start: int
+    text: str
+
+
+def _words(duckdb: Any, text: str) -> Iterator[_Word]:
+    """Yield each identifier and keyword."""
     for token in syntax.tokens(duckdb, text):
         if token.is_word:
-            yield token.start, token.text.lower()
+            yield _Word(token.start, token.text.lower())
 
 
 def _tree(duckdb: Any, connection: Any, statement: str) -> dict[str, Any]:
     """Return the syntax tree of the query in a statement such as CREATE TABLE AS. Only queries have a tree."""
-    starts = [start for start, word in _words(duckdb, statement) if word in ("select", "from", "with")]
+    starts = [word.start for word in _words(duckdb, statement) if word.text in ("select", "from", "with")]
     for start in [0, *starts]:
         rest = statement.encode()[start:].decode()
         # If the query is in parentheses, `rest` has an unmatched closing parenthesis, so also try opening one.

@@ -48,9 +48,16 @@ def topic_of(output: str) -> str:
     return f"{output}-watermarks"
 
 
-def retirement(pipeline: str) -> tuple[str, str]:
-    """Return the key and value of the record that tells downstream pipelines to stop waiting for `pipeline`."""
-    return pipeline, json.dumps({"format": FORMAT, "pipeline": pipeline})
+class TextRecord(NamedTuple):
+    """A record to publish to a watermark topic."""
+
+    key: str
+    value: str
+
+
+def retirement(pipeline: str) -> TextRecord:
+    """Return the record that tells downstream pipelines to stop waiting for `pipeline`."""
+    return TextRecord(key=pipeline, value=json.dumps({"format": FORMAT, "pipeline": pipeline}))
 
 
 @dataclass
@@ -98,10 +105,11 @@ class WatermarkRecord:
         count = max(len(self.ends), max(ends, default=0) + 1)
         self.ends = [ends.get(partition, self.end(partition)) for partition in range(count)]
 
-    def record(self, pipeline: str) -> tuple[str, str]:
-        """Return the key and value of the Kafka record to publish."""
+    def record(self, pipeline: str) -> TextRecord:
+        """Return the Kafka record to publish."""
         value = {"format": FORMAT, "pipeline": pipeline, **asdict(self)}
-        return f"{pipeline} {self.rows // ROWS_PER_KEY}", json.dumps(value, separators=(",", ":"))
+        key = f"{pipeline} {self.rows // ROWS_PER_KEY}"
+        return TextRecord(key, json.dumps(value, separators=(",", ":")))
 
 
 def _is_within(call: Call, times: Any, unit: str | None) -> bool:

@@ -82,6 +82,13 @@ def _oversized_mask(rows: pa.Table) -> list[bool]:
     return _oversized_mask(rows[: rows.num_rows // 2]) + _oversized_mask(rows[rows.num_rows // 2 :])
 
 
+class TopicResult(NamedTuple):
+    """The rows that a query returned for one output topic."""
+
+    topic: str
+    rows: pa.Table
+
+
 class StateChanges(NamedTuple):
     """The upserts and deletes to write to a changelog topic."""
 
@@ -138,7 +145,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
 
     def write_micro_batch(
         self,
-        results: list[tuple[str, pa.Table]],
+        results: list[TopicResult],
         rejected: list[pa.Table],
         state: PipelineState,
         offsets: Mapping[Partition, int],
@@ -146,8 +153,8 @@ class MicroBatchWriter(StateLog[PipelineState]):
         changes: Sequence[StateChanges] = (),
     ) -> None:
         """Commit one micro-batch. Each entry of `marks` is updated with the offsets written, and is checkpointed."""
-        for topic, _ in results:
-            self.create(topic)
+        for result in results:
+            self.create(result.topic)
         if rejected:
             self.create(self.spec.rejected_topic)
 

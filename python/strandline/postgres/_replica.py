@@ -9,7 +9,7 @@ Rows are matched with UPDATE and INSERT instead of ON CONFLICT, because a unique
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, TypedDict
+from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 import psycopg
 
@@ -81,6 +81,13 @@ def create_work_table(db: Connection) -> None:
     db.execute(f"CREATE TABLE IF NOT EXISTS {_REMOVED} (key text[]) ON COMMIT DELETE ROWS")
 
 
+class _KeyConditions(NamedTuple):
+    """SQL conditions for the source rows that have one combination of null key columns."""
+
+    row_filter: str
+    join_condition: str
+
+
 class Replica:
     """Writes one transaction.
 
@@ -116,7 +123,7 @@ class Replica:
         if rows >= _ANALYZED_ROWS:
             self._db.execute(f"ANALYZE {table}")
 
-    def _key_conditions(self, source: str, values: dict[str, str]) -> Iterator[tuple[str, str]]:
+    def _key_conditions(self, source: str, values: dict[str, str]) -> Iterator[_KeyConditions]:
         """Yield a filter on `source` and a join condition for each combination of null key columns.
 
         `IS NOT DISTINCT FROM` could use neither an index nor a hash join.
@@ -128,7 +135,7 @@ class Replica:
             for (name, value), is_null in zip(values.items(), nulls, strict=True):
                 filters.append(f"{value} IS NULL" if is_null else f"{value} IS NOT NULL")
                 conditions.append(f"t.{quoted(name)} IS NULL" if is_null else f"t.{quoted(name)} = {value}")
-            yield " AND ".join(filters), " AND ".join(conditions)
+            yield _KeyConditions(row_filter=" AND ".join(filters), join_condition=" AND ".join(conditions))
 
     def delete_keys(self, keys: pa.Table, layout: Layout) -> bool:
         """Delete the written rows with these keys. Return `False` if a key does not match its column's type."""

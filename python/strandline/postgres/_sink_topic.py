@@ -39,8 +39,14 @@ if TYPE_CHECKING:
     from strandline.typing import ValueReading
 
 _OUT_OF_ORDER = " (sinks do not write rows in foreign key dependency order)"
-# The partition and offset of an invalid record, and the reason.
-Rejection = tuple[int, int, str]
+
+
+class Rejection(NamedTuple):
+    """An invalid record, and the reason why it cannot be written."""
+
+    partition: int
+    offset: int
+    problem: str
 
 
 class _Milestone(NamedTuple):
@@ -297,7 +303,7 @@ class TopicMicroBatchLoop:
         for partition, offset, problem in chain(rejected_by_database, rejected_by_reader):
             if stops_on_error:
                 raise self._cannot_write(partition, offset, problem)
-            rejected.append((partition, offset, problem))
+            rejected.append(Rejection(partition, offset, problem))
 
         if rejected:
             self._write_rejected(db, target, rejected)
@@ -336,7 +342,7 @@ class TopicMicroBatchLoop:
                 failed_chunk_end = next_row + chunk.num_rows
             else:
                 problem = _rejection_reason(error, target, chunk)
-                yield chunk["partition"][0].as_py(), chunk["offset"][0].as_py(), problem
+                yield Rejection(chunk["partition"][0].as_py(), chunk["offset"][0].as_py(), problem)
                 next_row += 1
                 # Assume that the next invalid row is about as far away as this one was.
                 next_chunk_rows = next_row - after_invalid
@@ -357,8 +363,7 @@ class TopicMicroBatchLoop:
                 for offset, value in self._original_values(partition, sorted(problems)):
                     copy.write_row([context.name, context.spec.topic, partition, offset, problems[offset], value])
 
-        _, _, first_problem = rejected[0]
-        context.reporter.log_once("rejected", f"wrote a rejected record to {table}: {first_problem}")
+        context.reporter.log_once("rejected", f"wrote a rejected record to {table}: {rejected[0].problem}")
 
     def _original_values(self, partition: int, offsets: list[int]) -> Iterator[tuple[int, bytes | None]]:
         """Yield these sorted offsets with their values, or `None` if compaction has removed a record.

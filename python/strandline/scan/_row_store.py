@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -44,6 +44,13 @@ class Seal(Protocol):
 
     def __call__(self, chunk: pa.Table, position: int, /) -> pa.Table | UnloadedChunk:
         """Return the chunk itself, or a copy on disk. `position` is the number of earlier full chunks."""
+
+
+class LiveRows(NamedTuple):
+    """The live rows of one chunk, and their row numbers in the store."""
+
+    numbers: pa.Array
+    rows: pa.Table
 
 
 class RowStore:
@@ -120,15 +127,15 @@ class RowStore:
                 yield _loaded(chunk).take(pc.subtract(rows[start:end], integer(first)))
             start = end
 
-    def live_chunks(self, index: RowIndex, start: int = 0) -> Iterator[tuple[pa.Array, pa.Table]]:
-        """Yield `(row numbers, rows)` for the live rows of each chunk, starting at row `start`."""
+    def live_chunks(self, index: RowIndex, start: int = 0) -> Iterator[LiveRows]:
+        """Yield the live rows of each chunk, starting at row `start`."""
         for first, chunk in self._chunks():
             skipped = max(0, start - first)
             if skipped < chunk.num_rows:
                 is_live = index.live_mask(first + skipped, first + chunk.num_rows)
                 numbers = row_range(first + skipped, len(is_live)).filter(is_live)
                 rows = _loaded(chunk).slice(skipped)
-                yield numbers, rows.filter(is_live) if is_live.false_count else rows
+                yield LiveRows(numbers, rows.filter(is_live) if is_live.false_count else rows)
 
     def compacted(self, index: RowIndex, seal: Seal | None = None) -> RowStore:
         """Return a store with only the live rows. The caller must compact the index next."""

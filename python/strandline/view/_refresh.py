@@ -42,6 +42,14 @@ class WholeAndHalves(NamedTuple):
     halves: list[Result]
 
 
+class _SplitRun(NamedTuple):
+    """A query's results for all rows, and for the groups up to and above `middle_hash`."""
+
+    whole: Result
+    halves: list[Result]
+    middle_hash: int
+
+
 class Refresher:
     """Plans and runs the refreshes of one query."""
 
@@ -238,16 +246,13 @@ class Refresher:
         """
         query = self._query
 
-        def run() -> tuple[Result, list[Result], int]:
+        def run() -> _SplitRun:
             whole = query.run()
             declared_grouping = self._declared_grouping(whole)
             middle_hash = self._middle_group(declared_grouping)
             conditions = [f"{declared_grouping.result_hash} {operator} {middle_hash}" for operator in ("<=", ">")]
-            return (
-                whole,
-                [query.run_where(declared_grouping.inputs, condition) for condition in conditions],
-                middle_hash,
-            )
+            halves = [query.run_where(declared_grouping.inputs, condition) for condition in conditions]
+            return _SplitRun(whole, halves, middle_hash)
 
         whole, halves, middle_hash = query.on_all_rows(run)
         self.plan(whole)
