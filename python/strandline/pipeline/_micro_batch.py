@@ -31,11 +31,12 @@ from strandline.scan import Committed
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from strandline._base.partitions import Partition
     from strandline._jobs.arrivals import Arrivals
     from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._partition_buffer import PartitionId
-    from strandline.pipeline._read_ahead import Parts
-    from strandline.pipeline._writer import MicroBatchWriter, PipelineState
+    from strandline.pipeline._read_ahead import InputRanges, Parts
+    from strandline.pipeline._writer import MicroBatchWriter, PipelineState, TopicResult
 
 LOG = logging.getLogger("strandline")
 # The polling interval, in seconds, for events that produce no record, such as an idle timeout.
@@ -217,7 +218,7 @@ class MicroBatchLoop:
 
     def _unread_for_windows(
         self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], share_bytes: int
-    ) -> dict[PartitionId, tuple[int, int]]:
+    ) -> InputRanges:
         """Return the offset ranges to read next. To limit memory usage, partitions that are far ahead are paused."""
         buffers = self.windows.buffers
         max_rows = max(1, self.spec.batch_rows // len(buffers))
@@ -243,7 +244,7 @@ class MicroBatchLoop:
     def _run_micro_batch(
         self,
         parts: Parts,
-        ranges: dict[PartitionId, tuple[int, int]],
+        ranges: InputRanges,
         targets: dict[PartitionId, int],
         ends: dict[PartitionId, int],
         *,
@@ -339,7 +340,7 @@ class MicroBatchLoop:
             LOG.log(logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, message)
         self.writer.settle_all()
 
-    def _commit(self, results: list[tuple[str, pa.Table]], rejected: list[pa.Table]) -> None:
+    def _commit(self, results: list[TopicResult], rejected: list[pa.Table]) -> None:
         checkpoint = self._checkpoint()
         offsets = self._group_offsets()
 
@@ -370,9 +371,9 @@ class MicroBatchLoop:
             "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }
 
-    def _group_offsets(self) -> dict[tuple[str, int], int]:
+    def _group_offsets(self) -> dict[Partition, int]:
         """Return the offset up to which every input has read each topic partition."""
-        offsets: dict[tuple[str, int], int] = {}
+        offsets: dict[Partition, int] = {}
         for (name, partition), buffer in self.windows.buffers.items():
             key = (self.spec.rows[name].topic, partition)
             read_to = max(buffer.next_offset, buffer.checked_offset)

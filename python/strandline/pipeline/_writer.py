@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from strandline._base.clients import Connected
+    from strandline._base.partitions import Partition
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import WatermarkRecord
 
@@ -79,6 +80,13 @@ def _oversized_mask(rows: pa.Table) -> list[bool]:
     if rows.num_rows <= 1 or rows.nbytes <= MAX_REJECTED_ROW_BYTES:
         return [rows.nbytes > MAX_REJECTED_ROW_BYTES] * rows.num_rows
     return _oversized_mask(rows[: rows.num_rows // 2]) + _oversized_mask(rows[rows.num_rows // 2 :])
+
+
+class TopicResult(NamedTuple):
+    """The rows that a query returned for one output topic."""
+
+    topic: str
+    rows: pa.Table
 
 
 class StateChanges(NamedTuple):
@@ -137,16 +145,16 @@ class MicroBatchWriter(StateLog[PipelineState]):
 
     def write_micro_batch(
         self,
-        results: list[tuple[str, pa.Table]],
+        results: list[TopicResult],
         rejected: list[pa.Table],
         state: PipelineState,
-        offsets: Mapping[tuple[str, int], int],
+        offsets: Mapping[Partition, int],
         marks: Mapping[str, WatermarkRecord],
         changes: Sequence[StateChanges] = (),
     ) -> None:
         """Commit one micro-batch. Each entry of `marks` is updated with the offsets written, and is checkpointed."""
-        for topic, _ in results:
-            self.create(topic)
+        for result in results:
+            self.create(result.topic)
         if rejected:
             self.create(self.spec.rejected_topic)
 
