@@ -629,7 +629,7 @@ fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult
     }
 
     let rows: u64 = report.written.values().map(|written| written.count).sum();
-    let failed = report.failed.into_iter().map(|(row, error)| (row, errors::client(error).into_value(py)));
+    let failed = report.failed.into_iter().map(|failed| (failed.number, errors::client(failed.error).into_value(py)));
     names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
 }
 

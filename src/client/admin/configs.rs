@@ -155,7 +155,8 @@ impl Admin {
         &'a self,
         resources: &'a [ConfigResource],
     ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, Vec<ConfigEntry>>>> {
-        self.describe_configs_with_documentation(resources, false)
+        let include_documentation = false;
+        self.describe_configs_with_documentation(resources, include_documentation)
     }
 
     /// Like [`Admin::describe_configs`], but includes each config's description if `documentation` is set.
@@ -186,7 +187,8 @@ impl Admin {
     /// # Errors
     /// Fails if the request fails or the broker returns an error for the resource.
     pub fn configs_of(&self, resource: ConfigResource) -> BoxFuture<'_, Result<Vec<ConfigEntry>>> {
-        Box::pin(async move { self.request_configs(&resource, false).await? })
+        let include_documentation = false;
+        Box::pin(async move { self.request_configs(&resource, include_documentation).await? })
     }
 
     /// The outer error is the request's, and the inner error is the resource's.
@@ -246,7 +248,8 @@ impl Admin {
         &'a self,
         changes: &'a [(ConfigResource, Vec<ConfigChange>)],
     ) -> BoxFuture<'a, Result<PerItemResults<ConfigResource, ()>>> {
-        self.alter_or_validate_configs(changes, false)
+        let validate_only = false;
+        self.alter_or_validate_configs(changes, validate_only)
     }
 
     /// Like [`Admin::alter_configs`], but only validates the changes if `validate_only` is set.

@@ -68,7 +68,8 @@ impl Admin {
 
     /// Cordons a broker. Returns a note instead of failing if the broker is down or does not support cordoning.
     pub(super) async fn cordon_if_possible(&self, id: NodeId) -> Result<Option<String>> {
-        let Err(error) = self.set_cordoned(id, true).await else { return Ok(None) };
+        let is_cordoned = true;
+        let Err(error) = self.set_cordoned(id, is_cordoned).await else { return Ok(None) };
         let why = match error.code() {
             Some(ErrorCode::BROKER_NOT_AVAILABLE) => "it is down".to_owned(),
             Some(ErrorCode::INVALID_CONFIG | ErrorCode::INVALID_REQUEST) => error.to_string(),

@@ -80,7 +80,8 @@ impl Admin {
     /// CLUSTER_AUTHORIZATION_FAILED without ALTER_CONFIGS on the cluster; INVALID_REQUEST for an unknown limit or a
     /// value that is not positive.
     pub async fn alter_quotas(&self, entity: &QuotaEntity, limits: &[(String, Option<f64>)]) -> Result<()> {
-        self.alter_or_validate_quotas(entity, limits, false).await
+        let validate_only = false;
+        self.alter_or_validate_quotas(entity, limits, validate_only).await
     }
 
     /// Like [`Admin::alter_quotas`], but only validates the changes if `validate_only` is set.

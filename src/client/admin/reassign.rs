@@ -44,7 +44,8 @@ impl Admin {
         &self,
         targets: &[(TopicPartition, Option<Vec<NodeId>>)],
     ) -> Result<PerItemResults<TopicPartition, ()>> {
-        self.alter_reassignments_with(targets, true).await
+        let may_change_factor = true;
+        self.alter_reassignments_with(targets, may_change_factor).await
     }
 
     /// Like [`Admin::alter_reassignments`]. Unless `may_change_factor` is set, Kafka 4.1 and later reject a change of

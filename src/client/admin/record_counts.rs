@@ -44,8 +44,16 @@ const MAX_CACHED_RANGES: usize = 50_000;
 /// inside it.
 const MAX_DECOMPRESSED_BYTES: usize = 64 << 20;
 
-/// A partition and a half-open offset range: `(partition, start, end)`.
-pub type OffsetRange = (TopicPartition, Offset, Offset);
+/// A half-open range of offsets in a partition.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct OffsetRange {
+    /// The partition.
+    pub partition: TopicPartition,
+    /// The first offset.
+    pub start: Offset,
+    /// The offset after the last one.
+    pub end: Offset,
+}
 
 /// The number of records in a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -373,18 +381,22 @@ impl Admin {
     async fn count_ranges(&self, ranges: &[OffsetRange], within: Duration, mode: CountMode) -> Vec<RecordCount> {
         let has_deadline = mode == CountMode::WithDeadline;
         let view = self.network.view();
-        let key = |(partition, start, _): &OffsetRange| (view.topic_id(&partition.topic), partition.clone(), *start);
-        let is_countable = |(_, start, end): &&OffsetRange| (1..=MAX_OFFSETS).contains(&(end - start));
+        let key = |range: &OffsetRange| (view.topic_id(&range.partition.topic), range.partition.clone(), range.start);
+        let is_countable = |range: &&OffsetRange| (1..=MAX_OFFSETS).contains(&(range.end - range.start));
         let has_cached_count =
-            |range: &&OffsetRange| self.record_count_cache.get(&key(range), range.2).next_offset > range.1;
+            |range: &&OffsetRange| self.record_count_cache.get(&key(range), range.end).next_offset > range.start;
         // A cached count is valid only if its topic is not compacted, which has yet to be checked for these topics.
-        let mut unverified_topics: BTreeSet<String> =
-            ranges.iter().filter(is_countable).filter(has_cached_count).map(|range| range.0.topic.clone()).collect();
+        let mut unverified_topics: BTreeSet<String> = ranges
+            .iter()
+            .filter(is_countable)
+            .filter(has_cached_count)
+            .map(|range| range.partition.topic.clone())
+            .collect();
 
         let counting = Box::pin(async {
             self.discard_compacted_counts(&mut unverified_topics).await;
             let mut unfinished: Vec<(RecordCountCacheKey, Offset)> =
-                ranges.iter().filter(is_countable).map(|range| (key(range), range.2)).collect();
+                ranges.iter().filter(is_countable).map(|range| (key(range), range.end)).collect();
             unfinished.retain(|(key, end)| self.record_count_cache.get(key, *end).next_offset < *end);
             unfinished.truncate(MAX_RANGES);
             let limits = CountLimits {
@@ -402,7 +414,7 @@ impl Admin {
         }
 
         let count = |range: &OffsetRange| {
-            let (partition, start, end) = range;
+            let OffsetRange { partition, start, end } = range;
             let known = if is_countable(&range) {
                 self.record_count_cache.get(&key(range), *end)
             } else {

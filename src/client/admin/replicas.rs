@@ -33,6 +33,13 @@ pub struct ReplicaOffsets {
     pub log_ends: BTreeMap<NodeId, Offset>,
 }
 
+/// The log end offset of one replica.
+struct ReplicaLogEnd {
+    partition: i32,
+    node: NodeId,
+    offset: Offset,
+}
+
 impl Admin {
     /// Returns the offsets of each partition of a topic and of its replicas, indexed by partition.
     pub async fn replica_offsets(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaOffsets> {
@@ -49,9 +56,9 @@ impl Admin {
             partitions.push(ReplicaOffsets { earliest, latest, log_ends: BTreeMap::new() });
         }
 
-        for ((index, node), end) in log_ends {
-            if let Some(offsets) = usize::try_from(index).ok().and_then(|index| partitions.get_mut(index)) {
-                offsets.log_ends.insert(node, end);
+        for ReplicaLogEnd { partition, node, offset } in log_ends {
+            if let Some(offsets) = usize::try_from(partition).ok().and_then(|index| partitions.get_mut(index)) {
+                offsets.log_ends.insert(node, offset);
             }
         }
         partitions
@@ -72,9 +79,8 @@ impl Admin {
         join_all(lookups).await.into_iter().flatten().collect()
     }
 
-    /// Returns each online replica's log end offset, keyed by partition and broker. Omits brokers that fail or time
-    /// out.
-    async fn log_ends(&self, topic: &CachedTopicMetadata) -> Vec<((i32, NodeId), Offset)> {
+    /// Returns each online replica's log end offset. Omits brokers that fail or time out.
+    async fn log_ends(&self, topic: &CachedTopicMetadata) -> Vec<ReplicaLogEnd> {
         let mut by_broker: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
         for (index, partition) in (0..).zip(&topic.partitions) {
             for node in partition.replicas.iter().filter(|node| !partition.offline.contains(node)) {
@@ -84,16 +90,15 @@ impl Admin {
 
         let clock = &self.network.connector().clock;
         let requests = by_broker.into_iter().map(|(node, partitions)| async move {
-            let ends = tokio::select! {
+            tokio::select! {
                 ends = self.log_ends_at(node, &topic.name, partitions) => ends.unwrap_or_default(),
                 () = clock.sleep(BROKER_TIMEOUT) => Vec::new(),
-            };
-            ends.into_iter().map(move |(partition, end)| ((partition, node), end))
+            }
         });
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    async fn log_ends_at(&self, node: NodeId, topic: &str, partitions: Vec<i32>) -> Result<Vec<(i32, Offset)>> {
+    async fn log_ends_at(&self, node: NodeId, topic: &str, partitions: Vec<i32>) -> Result<Vec<ReplicaLogEnd>> {
         let partitions = partitions.into_iter().map(|partition_index| ListOffsetsPartition {
             partition_index,
             current_leader_epoch: -1,
@@ -104,6 +109,8 @@ impl Admin {
         let response = self.call_broker(node, &request).await?;
         let results = response.topics.into_iter().flat_map(|topic| topic.partitions);
         let successful = results.filter(|result| result.error_code == ErrorCode::NONE);
-        Ok(successful.map(|result| (result.partition_index, result.offset)).collect())
+        Ok(successful
+            .map(|result| ReplicaLogEnd { partition: result.partition_index, node, offset: result.offset })
+            .collect())
     }
 }

@@ -54,13 +54,20 @@ pub struct CreatedTopic {
     pub replication_factor: Option<i16>,
 }
 
+/// Whether a CreateTopics request takes effect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CreateTopicsMode {
+    Create,
+    ValidateOnly,
+}
+
 impl Admin {
     /// Creates topics.
     ///
     /// # Errors
     /// Fails if the request fails. Per-topic errors are returned in the result.
     pub async fn create_topics(&self, topics: &[NewTopic]) -> Result<PerItemResults<String, CreatedTopic>> {
-        self.create_or_validate_topics(topics, false).await
+        self.create_or_validate_topics(topics, CreateTopicsMode::Create).await
     }
 
     /// Like [`Admin::create_topics`], but only validates the request.
@@ -68,14 +75,15 @@ impl Admin {
     /// # Errors
     /// The errors of [`Admin::create_topics`].
     pub async fn validate_new_topics(&self, topics: &[NewTopic]) -> Result<PerItemResults<String, CreatedTopic>> {
-        self.create_or_validate_topics(topics, true).await
+        self.create_or_validate_topics(topics, CreateTopicsMode::ValidateOnly).await
     }
 
     async fn create_or_validate_topics(
         &self,
         topics: &[NewTopic],
-        validate_only: bool,
+        mode: CreateTopicsMode,
     ) -> Result<PerItemResults<String, CreatedTopic>> {
+        let validate_only = mode == CreateTopicsMode::ValidateOnly;
         self.within_quota(topics, |admin, topics| {
             Box::pin(async move { admin.try_create_topics(&topics, validate_only).await })
         })

@@ -82,7 +82,8 @@ impl LeaderFetch<'_> {
         };
 
         // A replaced leader still returns its old records, so repeated scans of them are not progress.
-        network.note_response(self.leader, false);
+        let made_progress = false;
+        network.note_response(self.leader, made_progress);
 
         let names: HashMap<_, _> = request.topics.iter().map(|topic| (topic.topic_id, &*topic.topic)).collect();
         let mut by_partition = HashMap::new();

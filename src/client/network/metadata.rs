@@ -79,6 +79,13 @@ pub struct MetadataSnapshot {
     pub errors: HashMap<Arc<str>, ErrorCode>,
 }
 
+/// A partition of a metadata response that is also in a snapshot.
+struct KnownPartition<'a> {
+    topic: &'a str,
+    cached_epoch: LeaderEpoch,
+    reported: &'a MetadataResponsePartition,
+}
+
 impl MetadataSnapshot {
     /// Returns the leader of a partition, and its epoch.
     pub fn leader(&self, topic: &str, partition: i32) -> Option<(NodeId, LeaderEpoch)> {
@@ -161,8 +168,7 @@ impl MetadataSnapshot {
 
     /// Returns whether `response` has an older leader epoch for any partition.
     pub(crate) fn is_newer_than(&self, response: &MetadataResponse) -> bool {
-        self.known_partitions(response)
-            .any(|(_, known_epoch, partition)| (0..known_epoch).contains(&partition.leader_epoch))
+        self.known_partitions(response).any(|known| (0..known.cached_epoch).contains(&known.reported.leader_epoch))
     }
 
     /// Returns a snapshot that takes from `response` only the partitions with a higher leader epoch, and their leaders'
@@ -170,8 +176,8 @@ impl MetadataSnapshot {
     pub(crate) fn with_newer_leaders(&self, response: &MetadataResponse) -> MetadataSnapshot {
         let mut view = self.clone();
         let mut brokers = broker_views(response);
-        for (name, known_epoch, partition) in self.known_partitions(response) {
-            if partition.leader_epoch > known_epoch
+        for KnownPartition { topic: name, cached_epoch, reported: partition } in self.known_partitions(response) {
+            if partition.leader_epoch > cached_epoch
                 && let Some(topic) = view.topics.get_mut(name)
             {
                 Arc::make_mut(topic).partitions[partition.partition_index as usize] = partition_view(partition);
@@ -181,17 +187,13 @@ impl MetadataSnapshot {
         view
     }
 
-    /// Returns the partitions of `response` that are also in this snapshot, as (topic name, cached leader epoch,
-    /// partition).
-    fn known_partitions<'a>(
-        &'a self,
-        response: &'a MetadataResponse,
-    ) -> impl Iterator<Item = (&'a str, LeaderEpoch, &'a MetadataResponsePartition)> {
+    /// Returns the partitions of `response` that are also in this snapshot.
+    fn known_partitions<'a>(&'a self, response: &'a MetadataResponse) -> impl Iterator<Item = KnownPartition<'a>> {
         response.topics.iter().flat_map(move |topic| {
             let name = topic.name.as_deref().filter(|name| self.topic_id(name) == topic.topic_id);
             topic.partitions.iter().filter_map(move |partition| {
                 let known = self.partition(name?, partition.partition_index)?;
-                Some((name?, known.leader_epoch, partition))
+                Some(KnownPartition { topic: name?, cached_epoch: known.leader_epoch, reported: partition })
             })
         })
     }

@@ -111,6 +111,13 @@ struct ReconnectBackoff {
     not_before: Duration,
 }
 
+/// The first response to a hedged request.
+struct HedgedResponse<T> {
+    response: T,
+    /// The address of the broker that responded.
+    address: Arc<str>,
+}
+
 impl NetworkClient {
     /// Creates a client that knows only its bootstrap servers and has no connections yet.
     pub fn new(connector: ConnectionFactory, config: NetworkConfig) -> Arc<NetworkClient> {
@@ -336,13 +343,13 @@ impl NetworkClient {
     }
 
     /// Sends an idempotent request to any broker, hedging with a second broker if the first is slow. `request` builds
-    /// the request for a given version. Returns the first response and the address it came from.
-    async fn call_hedged<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<(R::Response, Arc<str>)> {
+    /// the request for a given version.
+    async fn call_hedged<R: Request>(&self, request: impl Fn(i16) -> R) -> Result<HedgedResponse<R::Response>> {
         let request = &request;
         let call = |connection: Arc<Connection>| async move {
             let version = connection.version(R::KEY)?;
             let response = self.call_or_deprioritize(&connection, &request(version), version).await?;
-            Ok::<_, ClientError>((response, connection.address().clone()))
+            Ok::<_, ClientError>(HedgedResponse { response, address: connection.address().clone() })
         };
 
         let first = self.any_connection().await?;
@@ -504,21 +511,23 @@ impl NetworkClient {
     /// # Errors
     /// Connection errors, or the response's top-level error. A topic's own error is in [`MetadataSnapshot::errors`].
     pub fn refresh<'a>(&'a self, wanted: MetadataRequestScope<'a>) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
-        self.refresh_with_auto_create(wanted, false)
+        let auto_create = false;
+        self.refresh_with_auto_create(wanted, auto_create)
     }
 
-    /// Like [`NetworkClient::refresh`], but `create` lets the broker create missing topics.
+    /// Like [`NetworkClient::refresh`], but `auto_create` lets the broker create missing topics.
     ///
     /// # Errors
     /// The errors of [`NetworkClient::refresh`].
     pub fn refresh_with_auto_create<'a>(
         &'a self,
         wanted: MetadataRequestScope<'a>,
-        create: bool,
+        auto_create: bool,
     ) -> BoxFuture<'a, Result<Arc<MetadataSnapshot>>> {
         Box::pin(async move {
             let _refresh_guard = self.refresh_lock.lock().await;
-            let (response, address) = self.call_hedged(|version| metadata_request(wanted, create, version)).await?;
+            let HedgedResponse { response, address } =
+                self.call_hedged(|version| metadata_request(wanted, auto_create, version)).await?;
             if response.error_code != ErrorCode::NONE {
                 return Err(ClientError::kafka(response.error_code, "Metadata"));
             }

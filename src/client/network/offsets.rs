@@ -351,7 +351,8 @@ async fn list_offsets_at(
     let response = connection.call_at(&request, version, network.config().request_timeout).await;
     // Let the watchdog check this leader: an application that polls for new records may send only these
     // requests.
-    network.note_response(leader, false);
+    let made_progress = false;
+    network.note_response(leader, made_progress);
     response
 }
 

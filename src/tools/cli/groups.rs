@@ -195,11 +195,11 @@ impl Groups {
 
         let ends = list(admin, member_by_partition.keys().copied(), LATEST).await?;
         let range = |(name, committed): (&TopicPartition, &CommittedOffset)| {
-            Some((name.clone(), committed.offset, *ends.get(name)?))
+            Some(OffsetRange { partition: name.clone(), start: committed.offset, end: *ends.get(name)? })
         };
         let ranges: Vec<OffsetRange> = committed.iter().filter_map(range).collect();
         let counts = admin.count_records_without_deadline(&ranges, COUNT_TIMEOUT).await;
-        let lags: HashMap<_, i64> = ranges.iter().map(|(name, ..)| name).zip(counts).collect();
+        let lags: HashMap<_, i64> = ranges.iter().map(|range| &range.partition).zip(counts).collect();
 
         let mut table = Table::new(&[
             "group",

@@ -15,7 +15,7 @@ use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
 use strandline_admin::retention::LOOKUP_TIMEOUT;
 use strandline_client::ConnectionFactory;
-use strandline_client::producer::{BulkProducer, Producer};
+use strandline_client::producer::{BulkProducer, FailedRecord, Producer};
 use strandline_codecs::declared::DeclaredSchema;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
@@ -407,9 +407,9 @@ impl Load {
             output.flush()?;
             match report.first_cause() {
                 None => Ok(()),
-                Some((row, error)) => {
+                Some(FailedRecord { number, error }) => {
                     // Row numbers in messages start at 1.
-                    let row = row + 1;
+                    let row = number + 1;
                     let failed = report.failed.len();
                     Err(Failure::Message(format!(
                         "{failed} records were not written; the first is number {row}: {error}"

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use strandline_admin::Admin;
+use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::TopicPartition;
 use strandline_common::numbers::bytes;
 use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST};
@@ -42,19 +43,21 @@ pub(super) async fn long_listing(
         admin.list_offsets_best_effort(&latest, IsolationLevel::ReadCommitted, LOOKUP_TIMEOUT)
     );
 
-    let range = |name: &TopicPartition| Some((name.clone(), starts.get(name)?.offset, ends.get(name)?.offset));
+    let range = |name: &TopicPartition| {
+        Some(OffsetRange { partition: name.clone(), start: starts.get(name)?.offset, end: ends.get(name)?.offset })
+    };
     let ranges: Vec<_> = all_partitions.iter().filter_map(range).collect();
     let counts = admin.estimate_records(&ranges, LOOKUP_TIMEOUT).await;
 
     let estimated = ranges.iter().zip(&counts).filter(|(_, count)| !count.is_exact);
-    let mut estimated: Vec<&str> = estimated.map(|((name, ..), _)| name.topic.as_str()).collect();
+    let mut estimated: Vec<&str> = estimated.map(|(range, _)| range.partition.topic.as_str()).collect();
     estimated.dedup();
     if !is_json && !estimated.is_empty() {
         eprintln!("strandline: the record counts of these topics are estimates: {}", estimated.join(", "));
     }
 
     let counts = counts.iter().map(|count| count.records);
-    let counts: HashMap<_, _> = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
+    let counts: HashMap<_, _> = ranges.into_iter().map(|range| range.partition).zip(counts).collect();
     let sizes = partition_sizes(admin).await;
 
     let columns =

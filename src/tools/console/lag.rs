@@ -39,11 +39,15 @@ impl Lags {
         let mut ranges: Vec<OffsetRange> = Vec::new();
         for group in groups {
             for (name, committed) in group.committed.iter().filter(|(name, _)| group.share_lag(name).is_none()) {
-                ranges.extend(ends.get(name).map(|end| (name.clone(), committed.offset, *end)));
+                ranges.extend(ends.get(name).map(|end| OffsetRange {
+                    partition: name.clone(),
+                    start: committed.offset,
+                    end: *end,
+                }));
             }
         }
         let counts = console.admin().count_records(&ranges, OPTIONAL_TIMEOUT).await;
-        Lags(ranges.into_iter().map(|(name, start, _)| (name, start)).zip(counts).collect())
+        Lags(ranges.into_iter().map(|range| (range.partition, range.start)).zip(counts).collect())
     }
 
     /// Returns a group's lag in a partition, or `None` if the committed offset or the end offset is unknown.

@@ -143,15 +143,16 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
     };
     let (starts, ends) = tokio::join!(offsets(EARLIEST), offsets(LATEST));
 
-    let range =
-        |(name, end): (&TopicPartition, &ListedOffset)| Some((name.clone(), starts.get(name)?.offset, end.offset));
+    let range = |(name, end): (&TopicPartition, &ListedOffset)| {
+        Some(OffsetRange { partition: name.clone(), start: starts.get(name)?.offset, end: end.offset })
+    };
     let ranges: Vec<OffsetRange> = ends.iter().filter_map(range).collect();
     let counts = console.admin().estimate_records(&ranges, OPTIONAL_TIMEOUT).await;
 
     let mut estimated = Vec::new();
     // For each topic: the records that it retains, and the sum of its end offsets.
     let mut sums: HashMap<&str, (i64, Offset)> = HashMap::new();
-    for ((partition, _, end), count) in ranges.iter().zip(counts) {
+    for (OffsetRange { partition, end, .. }, count) in ranges.iter().zip(counts) {
         let (records, written) = sums.entry(&partition.topic).or_default();
         *records += count.records;
         *written += end;

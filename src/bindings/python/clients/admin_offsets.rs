@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use pyo3::prelude::*;
+use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::{EARLIEST, LATEST, ListedOffset};
 use strandline_network::{BrokerConnectionPurpose, preconnect};
@@ -78,11 +79,12 @@ faces! {
         /// dict of TopicPartition to int
         ///     The number of records in each range.
         fn count_records(&self, py, ranges: HashMap<PartitionArgument, (Offset, Offset)>) -> Call {
-            let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
+            let range = |(named, (start, end)): (PartitionArgument, _)| OffsetRange { partition: named.0, start, end };
+            let ranges: Vec<_> = ranges.into_iter().map(range).collect();
             let admin = self.source()?.owned_admin()?;
             let counting = async move {
                 let counts = admin.count_records_without_deadline(&ranges, LOOKUP_TIMEOUT).await;
-                Ok(ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect::<HashMap<_, _>>())
+                Ok(ranges.into_iter().map(|range| range.partition).zip(counts).collect::<HashMap<_, _>>())
             };
             Ok(Call::new(counting, |py, counts| {
                 let result = types::by_partition(py, &counts, |count| Ok(count.into_pyobject(py)?.into_any()))?;
@@ -136,10 +138,11 @@ faces! {
             py: Python<'py>,
             ranges: HashMap<PartitionArgument, (Offset, Offset)>,
         ) -> PyResult<Bound<'py, PyAny>> {
-            let ranges: Vec<_> = ranges.into_iter().map(|(named, (start, end))| (named.0, start, end)).collect();
+            let range = |(named, (start, end)): (PartitionArgument, _)| OffsetRange { partition: named.0, start, end };
+            let ranges: Vec<_> = ranges.into_iter().map(range).collect();
             let admin = self.0.source()?.admin()?;
             let counts = strandline_python_runtime::wait(py, admin.estimate_records(&ranges, LOOKUP_TIMEOUT))?;
-            let counts: HashMap<_, _> = ranges.into_iter().map(|(partition, ..)| partition).zip(counts).collect();
+            let counts: HashMap<_, _> = ranges.into_iter().map(|range| range.partition).zip(counts).collect();
             let pairs = types::by_partition(py, &counts, |count| {
                 Ok((count.records, count.is_exact).into_pyobject(py)?.into_any())
             })?;

@@ -8,6 +8,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList};
 use strandline_admin::configs::ConfigResource;
+use strandline_admin::record_counts::OffsetRange;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_common::numbers::{bytes, grouped};
@@ -97,10 +98,10 @@ async fn offsets(admin: &Client, view: &CachedTopicMetadata, timestamp: i64) -> 
     Ok(names.iter().map(|name| found.get(name).map_or(0, |listed| listed.offset)).collect())
 }
 
-async fn log_ranges(admin: &Client, view: &CachedTopicMetadata) -> Result<Vec<(TopicPartition, Offset, Offset)>> {
+async fn log_ranges(admin: &Client, view: &CachedTopicMetadata) -> Result<Vec<OffsetRange>> {
     let (starts, ends) = tokio::try_join!(offsets(admin, view, EARLIEST), offsets(admin, view, LATEST))?;
     let ranges = partitions(view).into_iter().zip(starts.into_iter().zip(ends));
-    Ok(ranges.map(|(partition, (start, end))| (partition, start.min(end), end)).collect())
+    Ok(ranges.map(|(partition, (start, end))| OffsetRange { partition, start: start.min(end), end }).collect())
 }
 
 async fn record_count(admin: &Client, view: &CachedTopicMetadata) -> Result<i64> {

@@ -7,7 +7,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_network::metadata::MetadataSnapshot;
 use strandline_protocol::ErrorCode;
 
-use super::plan::{self, BalancerBroker, BalancerPartition, ReplicaPlacementEligibility, TooFewBrokers};
+use super::plan::{self, BalancerBroker, BalancerPartition, PlannedMove, ReplicaPlacementEligibility, TooFewBrokers};
 use super::{BalanceReport, BrokerLoad, BrokerLoadChange, PartitionMove};
 use crate::Admin;
 
@@ -208,7 +208,7 @@ impl BalancerClusterModel {
                     return Some((name, before));
                 }
             }
-            let is_moved = plan.moves.binary_search_by_key(index, |(moved, _)| *moved).is_ok();
+            let is_moved = plan.moves.binary_search_by_key(index, |planned| planned.partition_index).is_ok();
             is_moved.then_some((name, &self.partitions[*index].replicas))
         };
         if let Some((name, replicas)) = self.leaderless_indexes.iter().find_map(copy_sources) {
@@ -228,7 +228,7 @@ impl BalancerClusterModel {
     }
 
     /// Builds a report of the moves in progress and the `planned` moves, with each broker's load before and after.
-    pub(super) fn report(&self, planned: &[(usize, Vec<NodeId>)]) -> BalanceReport {
+    pub(super) fn report(&self, planned: &[PlannedMove]) -> BalanceReport {
         const BEFORE: usize = 0;
         const AFTER: usize = 1;
 
@@ -249,8 +249,10 @@ impl BalancerClusterModel {
             let moving = self.ongoing_moves.binary_search_by(|partition_move| partition_move.partition.cmp(name));
             add_load(BEFORE, moving.map_or(replicas, |move_index| &self.ongoing_moves[move_index].before), *bytes);
 
-            let target =
-                planned.binary_search_by_key(&index, |(moved, _)| *moved).ok().map(|move_index| &planned[move_index].1);
+            let target = planned
+                .binary_search_by_key(&index, |planned| planned.partition_index)
+                .ok()
+                .map(|move_index| &planned[move_index].replicas);
             add_load(AFTER, target.unwrap_or(replicas), *bytes);
             if let Some(target) = target {
                 moves.push(PartitionMove::new(name.clone(), replicas.clone(), target.clone(), *bytes));

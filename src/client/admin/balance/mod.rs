@@ -27,6 +27,7 @@ use super::Admin;
 use super::nodes::VoterChange;
 use executor::{ReassignmentExecutor, ReplicationFactorChange};
 use inventory::BalancerClusterModel;
+use plan::PlannedMove;
 
 /// Maximum number of planning rounds in a drain. A drain replans if the leaving brokers still have replicas after a
 /// round.
@@ -252,7 +253,7 @@ impl Admin {
             }
 
             if cluster_model.partitions[index].replicas != *target {
-                planned.push((index, target.clone()));
+                planned.push(PlannedMove { partition_index: index, replicas: target.clone() });
             }
         }
 

@@ -50,11 +50,20 @@ pub struct BalancerPartition {
     pub bytes: u64,
 }
 
+/// A partition's new replica assignment.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PlannedMove {
+    /// The partition's index in the planner's input.
+    pub partition_index: usize,
+    /// The new replicas.
+    pub replicas: Vec<NodeId>,
+}
+
 /// The result of the planner.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct BalancePlan {
-    /// The partitions that change, by their index in the input, with their new replicas.
-    pub moves: Vec<(usize, Vec<NodeId>)>,
+    /// The partitions that change, in input order.
+    pub moves: Vec<PlannedMove>,
     /// The number of partitions that will span fewer racks than before.
     pub partitions_losing_racks: usize,
     /// Whether every open broker's disk usage will be within 10% of the mean.
@@ -145,6 +154,13 @@ impl MeanBrokerLoad {
 /// broker does not receive partitions from only one topic.
 pub(super) type BalancerReplica = (i64, u32, usize);
 
+/// A move from a broker to a rack, both identified by index.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct BrokerToRack {
+    broker: usize,
+    rack: usize,
+}
+
 /// The planner's working replica assignment. Brokers and partitions are identified by index.
 #[derive(Debug)]
 pub(super) struct PlannedReplicaPlacement {
@@ -160,8 +176,8 @@ pub(super) struct PlannedReplicaPlacement {
     is_movable: Vec<bool>,
     /// The movable replicas of each broker.
     pub(super) movable_replicas: Vec<BTreeSet<BalancerReplica>>,
-    /// Cache of `(broker, rack)` pairs for which none of the broker's replicas can move to the rack.
-    blocked_racks: BTreeSet<(usize, usize)>,
+    /// Cache of the racks to which none of a broker's replicas can move.
+    blocked_racks: BTreeSet<BrokerToRack>,
     pub(super) broker_bytes: Vec<i64>,
     pub(super) replica_counts: Vec<i64>,
 }
@@ -268,10 +284,10 @@ impl PlannedReplicaPlacement {
     /// replicas, so a positive result is cached.
     pub(super) fn is_blocked(&mut self, from: usize, to: usize) -> bool {
         let rack = self.racks[to];
-        let is_blocked = self.blocked_racks.contains(&(from, rack))
+        let is_blocked = self.blocked_racks.contains(&BrokerToRack { broker: from, rack })
             || !self.movable_replicas[from].iter().any(|(_, _, partition)| self.keeps_racks(*partition, from, rack));
         if is_blocked {
-            self.blocked_racks.insert((from, rack));
+            self.blocked_racks.insert(BrokerToRack { broker: from, rack });
         }
         is_blocked
     }
@@ -288,7 +304,7 @@ impl PlannedReplicaPlacement {
 
         // The move may unblock other moves, so drop the cached rack checks that it could affect.
         let stays_in_rack = self.racks[from] == self.racks[to];
-        self.blocked_racks.retain(|(broker, _)| stays_in_rack && *broker != to);
+        self.blocked_racks.retain(|blocked| stays_in_rack && blocked.broker != to);
         let (size, ..) = replica_key;
         self.broker_bytes[from] -= size;
         self.broker_bytes[to] += size;
@@ -331,7 +347,7 @@ impl PlannedReplicaPlacement {
             if !ids().eq(partition.replicas.iter().copied()) {
                 let target: Vec<NodeId> = ids().collect();
                 plan.partitions_losing_racks += usize::from(rack_count(&target) < rack_count(&partition.replicas));
-                plan.moves.push((index, target));
+                plan.moves.push(PlannedMove { partition_index: index, replicas: target });
             }
         }
         plan

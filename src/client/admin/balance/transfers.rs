@@ -27,6 +27,12 @@ impl ReplicaTransferLimit {
     }
 }
 
+/// Two brokers, by index, of which `from` has the higher load.
+struct BrokerPair {
+    from: usize,
+    to: usize,
+}
+
 impl PlannedReplicaPlacement {
     /// Balances disk usage if it is uneven. Returns whether any replica moved.
     pub(super) fn balance_bytes(&mut self) -> bool {
@@ -39,7 +45,7 @@ impl PlannedReplicaPlacement {
         loop {
             let pairs = self.unbalanced_pairs(&self.broker_bytes);
             let mut sweep = |step: &dyn Fn(&mut PlannedReplicaPlacement, usize, usize) -> bool| {
-                pairs.iter().filter(|(from, to)| step(self, *from, *to)).count() > 0
+                pairs.iter().filter(|pair| step(self, pair.from, pair.to)).count() > 0
             };
             // Move replicas up to the mean. If none moves, even out each pair, and as a last resort swap replicas.
             let made_progress =
@@ -64,7 +70,7 @@ impl PlannedReplicaPlacement {
         loop {
             let pairs = self.unbalanced_pairs(&self.replica_counts);
             let mut sweep =
-                |limit| pairs.iter().filter(|(from, to)| self.transfer_replicas(*from, *to, limit)).count() > 0;
+                |limit| pairs.iter().filter(|pair| self.transfer_replicas(pair.from, pair.to, limit)).count() > 0;
             if !(sweep(ReplicaTransferLimit::ToMean) || sweep(ReplicaTransferLimit::ToEachOther)) {
                 return has_moved;
             }
@@ -72,11 +78,12 @@ impl PlannedReplicaPlacement {
         }
     }
 
-    /// Returns all `(from, to)` pairs of open brokers where `from` has the higher load, largest difference first.
-    fn unbalanced_pairs(&self, values: &[i64]) -> Vec<(usize, usize)> {
-        let all = self.open_brokers.iter().flat_map(|from| self.open_brokers.iter().map(|to| (*from, *to)));
-        let mut pairs: Vec<(usize, usize)> = all.filter(|(from, to)| values[*from] > values[*to]).collect();
-        pairs.sort_by_key(|(from, to)| values[*to] - values[*from]);
+    /// Returns all pairs of open brokers whose loads differ, largest difference first.
+    fn unbalanced_pairs(&self, loads: &[i64]) -> Vec<BrokerPair> {
+        let all =
+            self.open_brokers.iter().flat_map(|&from| self.open_brokers.iter().map(move |&to| BrokerPair { from, to }));
+        let mut pairs: Vec<BrokerPair> = all.filter(|pair| loads[pair.from] > loads[pair.to]).collect();
+        pairs.sort_by_key(|pair| loads[pair.to] - loads[pair.from]);
         pairs
     }
 

@@ -47,7 +47,7 @@ fn describe_bootstrap_failure(check: &ConnectivityCheck, failure: &ConnectivityF
         }
         ConnectivityFailure::Login(error) => (DiagnosticCode::LoginFailed, format!("The {error}.")),
         failure => {
-            let (cause, advice) = explain_failure(check, failure);
+            let FailureExplanation { cause, advice } = explain_failure(check, failure);
             (
                 DiagnosticCode::BootstrapUnreachable,
                 format!("Bootstrap server {address} cannot be reached: {cause}{advice}."),
@@ -56,9 +56,15 @@ fn describe_bootstrap_failure(check: &ConnectivityCheck, failure: &ConnectivityF
     }
 }
 
-/// Returns the reason that an address is unreachable, and advice for fixing it.
-fn explain_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> (String, &'static str) {
-    match failure {
+/// Why an address is unreachable, and how to fix it.
+struct FailureExplanation {
+    cause: String,
+    /// A clause to append to `cause`, or an empty string.
+    advice: &'static str,
+}
+
+fn explain_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> FailureExplanation {
+    let (cause, advice) = match failure {
         ConnectivityFailure::Unresolved => {
             (format!("this host cannot resolve the name {}", check.host), "; check the spelling and DNS")
         }
@@ -71,7 +77,8 @@ fn explain_failure(check: &ConnectivityCheck, failure: &ConnectivityFailure) -> 
         ConnectivityFailure::Silent(stage) => (stage.describe_silence().to_owned(), ""),
         ConnectivityFailure::Tls(cause) | ConnectivityFailure::Other(cause) => (cause.to_string(), ""),
         ConnectivityFailure::Login(error) => (error.clone(), ""),
-    }
+    };
+    FailureExplanation { cause, advice }
 }
 
 /// Reports failures at advertised addresses: one finding per TLS or login failure, and one covering all unreachable
@@ -101,7 +108,7 @@ fn check_advertised_addresses(
     match unreachable[..] {
         [] => {}
         [(id, check, failure)] => {
-            let (cause, _) = explain_failure(check, failure);
+            let cause = explain_failure(check, failure).cause;
             let example = match diagnostics.brokers.len() {
                 1 => format!(", such as {}", reached.address()),
                 _ => String::new(),
@@ -117,7 +124,7 @@ fn check_advertised_addresses(
         }
         _ => {
             let failures = unreachable.iter().map(|(id, check, failure)| {
-                format!("broker {id} at {}: {}", check.address(), explain_failure(check, failure).0)
+                format!("broker {id} at {}: {}", check.address(), explain_failure(check, failure).cause)
             });
             report.problem(
                 DiagnosticCode::AdvertisedUnreachable,

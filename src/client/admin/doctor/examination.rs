@@ -67,6 +67,14 @@ impl Drop for DiagnosticsCollector<'_> {
     }
 }
 
+/// What a metadata request by name reveals about a topic.
+#[derive(Clone, Copy)]
+struct TopicAccess {
+    error_code: ErrorCode,
+    /// `None` if the broker did not report the user's permissions.
+    permissions: Option<TopicPermissions>,
+}
+
 impl<'a> DiagnosticsCollector<'a> {
     /// Creates a collector that uses `config` with shortened timeouts.
     pub(super) fn new(
@@ -309,9 +317,9 @@ impl<'a> DiagnosticsCollector<'a> {
 
         let mut topics = Vec::with_capacity(names.len());
         for name in names {
-            let (code, permissions) =
-                details.get(&name).copied().unwrap_or((ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, None));
-            let metadata = view.topics.get(name.as_str()).cloned().ok_or(code);
+            let unknown = TopicAccess { error_code: ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, permissions: None };
+            let TopicAccess { error_code, permissions } = details.get(&name).copied().unwrap_or(unknown);
+            let metadata = view.topics.get(name.as_str()).cloned().ok_or(error_code);
             let similar_name =
                 if metadata.is_err() { similar_name(&name, view.topics.keys().map(|known| &**known)) } else { None };
             topics.push(TopicDiagnostics {
@@ -331,10 +339,7 @@ impl<'a> DiagnosticsCollector<'a> {
     }
 
     /// Requests metadata for the topics by name, to get each topic's error code and the user's permissions on it.
-    async fn fetch_topic_details(
-        &self,
-        names: &BTreeSet<String>,
-    ) -> Result<HashMap<String, (ErrorCode, Option<TopicPermissions>)>> {
+    async fn fetch_topic_details(&self, names: &BTreeSet<String>) -> Result<HashMap<String, TopicAccess>> {
         let connection = self.network.any_connection().await?;
         let version = connection.version(ApiKey::Metadata)?;
         // An older request version could create the topics that it asks about.
@@ -356,9 +361,9 @@ impl<'a> DiagnosticsCollector<'a> {
             // Any visible topic grants Describe, so a missing Describe bit means that the broker did not compute the
             // operations.
             let is_known = topic.topic_authorized_operations > 0 && allows(Operation::Describe);
-            let rights = is_known
+            let permissions = is_known
                 .then(|| TopicPermissions { can_read: allows(Operation::Read), can_write: allows(Operation::Write) });
-            Some((topic.name?.to_string(), (topic.error_code, rights)))
+            Some((topic.name?.to_string(), TopicAccess { error_code: topic.error_code, permissions }))
         });
         Ok(details.collect())
     }
@@ -433,11 +438,11 @@ impl<'a> DiagnosticsCollector<'a> {
             for (name, end) in &ends {
                 let committed_offset = committed.get(name).map(|committed| committed.offset);
                 if let Some(from) = committed_offset.or_else(|| starts.get(name).copied()) {
-                    ranges.push((name.clone(), from, *end));
+                    ranges.push(OffsetRange { partition: name.clone(), start: from, end: *end });
                 }
             }
             let counts = self.admin.count_records(&ranges, SAMPLE_INTERVAL).await;
-            group.unread_counts = ranges.into_iter().map(|(name, ..)| name).zip(counts).collect();
+            group.unread_counts = ranges.into_iter().map(|range| range.partition).zip(counts).collect();
             group.first_sample.end_offsets =
                 ends.into_iter().filter(|(name, _)| committed.contains_key(name)).collect();
         }

@@ -34,7 +34,7 @@ fn unread_ranges(
             let partition = TopicPartition::new(input, index);
             let log = logs.get(&partition)?;
             let position = report.positions.get(input).and_then(|offsets| offsets.get(&index)).copied();
-            ranges.push((partition, position.unwrap_or(0).max(log.start), log.end));
+            ranges.push(OffsetRange { partition, start: position.unwrap_or(0).max(log.start), end: log.end });
         }
     }
     Some(ranges)

@@ -39,8 +39,22 @@ pub struct AssignorMember {
     pub owned: Vec<TopicPartition>,
     /// The generation in which `owned` was assigned; -1 if the member did not report one.
     pub generation: i32,
-    /// For `sticky`: the partitions that the member revoked before joining, and the generation that assigned them.
-    pub previous_assignment: (Vec<TopicPartition>, i32),
+    /// For `sticky`: the partitions that the member revoked before joining.
+    pub previous_assignment: PreviousAssignment,
+}
+
+/// The partitions that an eager member revoked before a rebalance.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PreviousAssignment {
+    /// The revoked partitions.
+    pub partitions: Vec<TopicPartition>,
+    /// The generation that assigned them.
+    pub generation: i32,
+}
+
+impl PreviousAssignment {
+    /// The value for a member that has revoked nothing.
+    pub const NONE: PreviousAssignment = PreviousAssignment { partitions: Vec::new(), generation: -1 };
 }
 
 /// Assigned partitions by member id.
@@ -171,8 +185,8 @@ fn partition_owners<'a>(members: &[&'a AssignorMember]) -> HashMap<&'a TopicPart
     let mut owners: HashMap<&TopicPartition, (i32, Option<usize>)> = HashMap::new();
     for (index, member) in members.iter().enumerate() {
         let owned = member.owned.iter().map(|partition| (partition, member.generation));
-        let previously_owned =
-            member.previous_assignment.0.iter().map(|partition| (partition, member.previous_assignment.1));
+        let previous = &member.previous_assignment;
+        let previously_owned = previous.partitions.iter().map(|partition| (partition, previous.generation));
         for (partition, generation) in owned.chain(previously_owned) {
             let (owner_generation, owner) = owners.entry(partition).or_insert((generation, Some(index)));
             if *owner == Some(index) {
@@ -331,8 +345,10 @@ mod tests {
 
     #[test]
     fn sticky_restores_partitions_revoked_before_rebalance() {
-        let before =
-            |partitions: &[i32]| (partitions.iter().map(|index| TopicPartition::new("t", *index)).collect(), 4);
+        let before = |indexes: &[i32]| PreviousAssignment {
+            partitions: indexes.iter().map(|index| TopicPartition::new("t", *index)).collect(),
+            generation: 4,
+        };
         let members = [
             AssignorMember { previous_assignment: before(&[1, 2]), ..member("a", &["t"], &[]) },
             AssignorMember { previous_assignment: before(&[0, 3]), ..member("b", &["t"], &[]) },

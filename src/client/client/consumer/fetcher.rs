@@ -62,6 +62,13 @@ struct PartitionFetchRequest {
     is_from_leader: bool,
 }
 
+/// The fetches that can start immediately.
+struct ReadyFetches {
+    by_broker: HashMap<NodeId, Vec<PartitionFetchRequest>>,
+    /// The time at which more fetches may become ready.
+    wake_at: Option<Duration>,
+}
+
 impl Fetcher {
     pub(super) fn new(
         network: Arc<NetworkClient>,
@@ -124,15 +131,14 @@ impl Fetcher {
     /// Starts any pending position lookups and fetch requests. Returns the deadline for the next call.
     pub(super) fn start_requests(&self) -> Option<Duration> {
         self.start_position_lookups();
-        let (requests, wake_at) = self.collect_ready_requests();
-        for (node, requested) in requests {
+        let ReadyFetches { by_broker, wake_at } = self.collect_ready_requests();
+        for (node, requested) in by_broker {
             self.fetch(node, requested);
         }
         wake_at
     }
 
-    /// Returns the fetch requests that are ready, grouped by broker, and the time at which more may become ready.
-    fn collect_ready_requests(&self) -> (HashMap<NodeId, Vec<PartitionFetchRequest>>, Option<Duration>) {
+    fn collect_ready_requests(&self) -> ReadyFetches {
         let now = self.now();
         let view = self.network.view();
         let mut wake_at: Option<Duration> = None;
@@ -201,7 +207,7 @@ impl Fetcher {
             self.refresh_assigned();
         }
         requests.retain(|node, _| !blocked_nodes.contains(node));
-        (requests, wake_at)
+        ReadyFetches { by_broker: requests, wake_at }
     }
 
     /// Starts a background fetch from `node`, unless one is already in flight.
@@ -553,7 +559,7 @@ mod tests {
         assignment.lock().get_mut(&name(0)).unwrap().on_position_found(0, -1);
         let config = Arc::new(ConsumerConfig::new(&values).unwrap());
         let fetcher = Fetcher::new(network, config, assignment.clone(), Arc::default());
-        let (gathered, _) = fetcher.collect_ready_requests();
+        let gathered = fetcher.collect_ready_requests().by_broker;
         let fetch_all = || gathered.clone().into_iter().for_each(|(node, requested)| fetcher.fetch(node, requested));
         fetch_all();
         fetch_all();

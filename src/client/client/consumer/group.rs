@@ -122,6 +122,12 @@ impl GroupMembershipDriver {
     }
 }
 
+/// The outcome of an [`OutgoingMemberRequest`].
+struct CompletedMemberRequest {
+    ticket: u64,
+    response: Result<GroupMemberResponse>,
+}
+
 impl SharedGroupState {
     /// Passes an event to the member and queues the resulting requests for the driver task.
     fn handle_event(
@@ -191,8 +197,8 @@ impl SharedGroupState {
                 }
             };
             tokio::select! {
-                Some((ticket, answer)) = pending.next() => {
-                    self.handle_event(|member, now| member.on_response(ticket, answer, now));
+                Some(CompletedMemberRequest { ticket, response }) = pending.next() => {
+                    self.handle_event(|member, now| member.on_response(ticket, response, now));
                 }
                 () = wake => {
                     self.handle_event(|member, now| member.wake(now));
@@ -203,8 +209,7 @@ impl SharedGroupState {
         }
     }
 
-    /// Sends a request and returns its ticket and response.
-    async fn send_request(&self, outgoing: OutgoingMemberRequest) -> (u64, Result<GroupMemberResponse>) {
+    async fn send_request(&self, outgoing: OutgoingMemberRequest) -> CompletedMemberRequest {
         let OutgoingMemberRequest { ticket, request } = outgoing;
         let timeout = self.network.config().request_timeout;
         let response = match request {
@@ -230,7 +235,7 @@ impl SharedGroupState {
                 .map(GroupMemberResponse::ConsumerHeartbeat),
         };
         self.observe_response(&response);
-        (ticket, response)
+        CompletedMemberRequest { ticket, response }
     }
 
     /// Invalidates the cached coordinator if the response requires it, and logs persistent failures.

@@ -58,6 +58,7 @@ use strandline_network::offsets::{self, CommittedOffset, EARLIEST, IsolationLeve
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
+use self::whole_topics::WholeTopic;
 use crate::{ClientError, ConnectionFactory, Result};
 
 pub use batch::FetchedBatch;
@@ -107,8 +108,8 @@ pub struct Consumer {
     /// The in-progress commit that precedes a revocation. While it runs, polls return no records but still honor their
     /// timeout.
     pre_revoke_commit: Option<PreRevokeCommitTask>,
-    /// Topics that are read in full without a group, with their assigned partition counts (0 until the topic exists).
-    whole_topics: Vec<(Arc<str>, usize)>,
+    /// Topics that are read in full without a group.
+    whole_topics: Vec<WholeTopic>,
     /// The earliest monotonic time at which the metadata of the `whole_topics` topics may be refreshed again.
     next_topic_refresh: Duration,
     /// Rebalance events that are held back until the pre-revoke commit has ended.

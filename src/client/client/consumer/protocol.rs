@@ -9,7 +9,7 @@ use strandline_protocol::embedded::{
 };
 use strandline_protocol::{DecodeError, Decoder, Encoder, Message, Str};
 
-use super::assignor::{AssignorMember, PartitionAssignor};
+use super::assignor::{AssignorMember, PartitionAssignor, PreviousAssignment};
 
 fn indexes<'a>(partitions: impl IntoIterator<Item = &'a TopicPartition>) -> Vec<TopicIndexes> {
     let mut topics: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
@@ -40,7 +40,7 @@ pub(super) fn write_subscription(assignor: PartitionAssignor, member: &AssignorM
 /// Encodes the member's previous assignment. An eager member revokes its partitions before joining, so they do not
 /// appear in `owned_partitions`.
 fn sticky_user_data(member: &AssignorMember) -> Bytes {
-    let (partitions, generation) = &member.previous_assignment;
+    let PreviousAssignment { partitions, generation } = &member.previous_assignment;
     let data = StickyUserData { previous_assignment: indexes(partitions), generation: *generation };
     let mut encoder = Encoder::new();
     // Encoding cannot fail: a list of topic names and partition indexes always fits in a frame.
@@ -63,9 +63,9 @@ pub(super) fn read_subscription(
             // The user data has no version field, so try version 1 and then version 0.
             let newest = StickyUserData::decode(&mut Decoder::new(data.clone()), 1);
             let data = newest.or_else(|_| StickyUserData::decode(&mut Decoder::new(data), 0))?;
-            (partitions(&data.previous_assignment), data.generation)
+            PreviousAssignment { partitions: partitions(&data.previous_assignment), generation: data.generation }
         }
-        _ => (Vec::new(), -1),
+        _ => PreviousAssignment::NONE,
     };
 
     Ok(AssignorMember {
@@ -97,13 +97,16 @@ mod tests {
             topics: ["t".to_owned(), "u".to_owned()].into(),
             owned: vec![TopicPartition::new("t", 0), TopicPartition::new("t", 3)],
             generation: 7,
-            previous_assignment: (Vec::new(), -1),
+            previous_assignment: PreviousAssignment::NONE,
         };
         for assignor in PartitionAssignor::ALL {
             let bytes = write_subscription(assignor, &member);
             assert_eq!(read_subscription(assignor, "m", None, bytes).unwrap(), member);
         }
-        let member = AssignorMember { previous_assignment: (vec![TopicPartition::new("u", 1)], 6), ..member };
+        let member = AssignorMember {
+            previous_assignment: PreviousAssignment { partitions: vec![TopicPartition::new("u", 1)], generation: 6 },
+            ..member
+        };
         let bytes = write_subscription(PartitionAssignor::Sticky, &member);
         assert_eq!(read_subscription(PartitionAssignor::Sticky, "m", None, bytes).unwrap(), member);
     }

@@ -11,6 +11,14 @@ use super::Consumer;
 use super::subscription::ConsumerPosition;
 use crate::Result;
 
+/// A topic whose partitions are all read, without a group.
+#[derive(Debug)]
+pub(super) struct WholeTopic {
+    pub(super) name: Arc<str>,
+    /// 0 until the topic exists.
+    pub(super) assigned_partitions: usize,
+}
+
 impl Consumer {
     /// Assigns all current partitions of these topics. Returns the topics that do not exist: each poll looks them up
     /// again, and reads them from their first record once they exist.
@@ -23,18 +31,20 @@ impl Consumer {
             let allow_auto_create = self.config.allow_auto_create;
             let timeout = self.config.api_timeout;
 
-            let mut partition_counts = Vec::new();
+            let mut whole_topics = Vec::new();
             for topic in topics {
                 let name: Arc<str> = topic.as_str().into();
                 match self.network.topic_with_missing_timeout(&name, allow_auto_create, timeout, MISSING).await {
-                    Ok(view) => partition_counts.push((name, view.partitions.len())),
-                    Err(error) if error.is_missing_topic() && timeout > MISSING => partition_counts.push((name, 0)),
+                    Ok(view) => whole_topics.push(WholeTopic { name, assigned_partitions: view.partitions.len() }),
+                    Err(error) if error.is_missing_topic() && timeout > MISSING => {
+                        whole_topics.push(WholeTopic { name, assigned_partitions: 0 })
+                    }
                     Err(error) => return Err(error),
                 }
             }
 
-            self.assign(partition_counts.iter().flat_map(|(topic, count)| all_partitions(topic, *count)))?;
-            self.whole_topics = partition_counts;
+            self.assign(whole_topics.iter().flat_map(|topic| all_partitions(&topic.name, topic.assigned_partitions)))?;
+            self.whole_topics = whole_topics;
             for topic in self.missing_topics() {
                 tracing::warn!("topic {topic} does not exist: the consumer will start reading once it is created");
             }
@@ -44,7 +54,7 @@ impl Consumer {
 
     /// Returns the topics passed to `assign_topics` that do not exist yet.
     pub(super) fn missing_topics(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.whole_topics.iter().filter(|(_, assigned)| *assigned == 0).map(|(topic, _)| topic)
+        self.whole_topics.iter().filter(|topic| topic.assigned_partitions == 0).map(|topic| &topic.name)
     }
 
     /// Assigns any partitions that were added to the `assign_topics` topics since the last poll.
@@ -54,7 +64,7 @@ impl Consumer {
         }
 
         let view = self.network.view();
-        for (topic, assigned) in &mut self.whole_topics {
+        for WholeTopic { name: topic, assigned_partitions: assigned } in &mut self.whole_topics {
             while view.topics.get(topic).is_some_and(|topic| *assigned < topic.partitions.len()) {
                 let name = TopicPartition::new(&**topic, *assigned as i32);
                 let mut assignment = self.assignment.lock();
@@ -68,7 +78,7 @@ impl Consumer {
         let is_old = self.network.metadata_age() >= self.network.config().metadata_max_age;
         if (is_old || self.missing_topics().next().is_some()) && self.now() >= self.next_topic_refresh {
             self.next_topic_refresh = self.now() + self.config.retry.max;
-            self.fetcher.refresh_metadata(Some(self.whole_topics.iter().map(|(topic, _)| topic.clone()).collect()));
+            self.fetcher.refresh_metadata(Some(self.whole_topics.iter().map(|topic| topic.name.clone()).collect()));
         }
     }
 }

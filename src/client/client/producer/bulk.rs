@@ -39,13 +39,22 @@ pub struct BulkProducer<'a> {
     batch_size: AdaptiveBatchSize,
 }
 
+/// A record that a bulk send could not write.
+#[derive(Debug, Clone)]
+pub struct FailedRecord {
+    /// The caller-assigned number.
+    pub number: u64,
+    /// The reason for the failure.
+    pub error: ClientError,
+}
+
 /// The outcome of a bulk send.
 #[derive(Debug, Clone, Default)]
 pub struct BulkSendReport {
     /// The written records, by partition.
     pub written: BTreeMap<i32, PartitionWriteSummary>,
-    /// The caller-assigned number and error of each failed record. Sorted by number once the send has finished.
-    pub failed: Vec<(u64, ClientError)>,
+    /// The failed records. Sorted by number once the send has finished.
+    pub failed: Vec<FailedRecord>,
     /// The deliveries of the failed records. They stay unobserved, so that a slow or interrupted send still logs them.
     deliveries: Vec<RecordDeliveryFuture>,
 }
@@ -60,24 +69,27 @@ impl BulkSendReport {
 
     /// Describes the failures in one line: their total, and an example of each kind of error.
     pub fn summary(&self, topic: Arc<str>) -> Option<String> {
-        let (first_row, first_error) = self.first_cause()?;
-        let mut others: Vec<(u64, &ClientError, usize)> = Vec::new();
-        for (row, error) in self.failed.iter().filter(|(_, error)| !is_same_kind(error, first_error)) {
-            match others.iter_mut().find(|(_, known, _)| is_same_kind(known, error)) {
-                Some((_, _, count)) => *count += 1,
-                None => others.push((*row, error, 1)),
+        let FailedRecord { number: first_row, error: first_error } = self.first_cause()?;
+        let mut others: Vec<(&FailedRecord, usize)> = Vec::new();
+        for failed in self.failed.iter().filter(|failed| !is_same_kind(&failed.error, first_error)) {
+            match others.iter_mut().find(|(example, _)| is_same_kind(&example.error, &failed.error)) {
+                Some((_, count)) => *count += 1,
+                None => others.push((failed, 1)),
             }
         }
+
         let total = TopicSendFailureSummary { topic, count: self.failed.len() as u64, error: first_error.clone() };
         let mut parts = vec![format!("{total} (row {first_row})")];
-        parts.extend(others.iter().map(|(row, error, count)| format!("{count} of them: {error} (row {row})")));
+        for (FailedRecord { number: row, error }, count) in others {
+            parts.push(format!("{count} of them: {error} (row {row})"));
+        }
         Some(parts.join("; "))
     }
 
     /// Returns the first record that failed with its own error rather than a collateral one, or else the first failed
     /// record.
-    pub fn first_cause(&self) -> Option<&(u64, ClientError)> {
-        let cause = self.failed.iter().find(|(_, error)| !matches!(error, ClientError::Collateral(_)));
+    pub fn first_cause(&self) -> Option<&FailedRecord> {
+        let cause = self.failed.iter().find(|failed| !matches!(failed.error, ClientError::Collateral(_)));
         cause.or(self.failed.first())
     }
 }
@@ -113,8 +125,15 @@ struct BulkDeliveryTracker {
     /// The number of batches started so far.
     started_batch_count: usize,
     /// Empty lists for reuse.
-    spare_lists: Vec<Vec<(u32, u32)>>,
+    spare_lists: Vec<Vec<TrackedRecord>>,
     report: BulkSendReport,
+}
+
+/// One of the bulk send's records in a batch.
+struct TrackedRecord {
+    index_in_batch: u32,
+    /// The caller-assigned number, relative to [`BulkProducerBatchRecords::first_number`].
+    number_delta: u32,
 }
 
 /// The bulk send's records in one batch.
@@ -122,8 +141,7 @@ struct BulkProducerBatchRecords {
     batch: Arc<BatchDeliveryHandle>,
     /// The caller-assigned number of the first record.
     first_number: u64,
-    /// Each record's index in the batch, and its number relative to `first_number`.
-    records: Vec<(u32, u32)>,
+    records: Vec<TrackedRecord>,
 }
 
 impl<'a> BulkProducer<'a> {
@@ -186,7 +204,7 @@ impl<'a> BulkProducer<'a> {
     /// Marks record `number` as failed without sending it.
     pub fn reject_record(&mut self, number: u64, error: ClientError) {
         self.tracker.report.deliveries.push(self.producer.failed_delivery(&self.topic, None, error.clone()));
-        self.tracker.report.failed.push((number, error));
+        self.tracker.report.failed.push(FailedRecord { number, error });
     }
 
     #[inline]
@@ -332,7 +350,7 @@ impl<'a> BulkProducer<'a> {
             self.tracker.collect_completed();
             // Wait on the newest batch, which usually completes last.
             let Some(newest) = self.tracker.closed_batches.last() else {
-                self.tracker.report.failed.sort_by_key(|(number, _)| *number);
+                self.tracker.report.failed.sort_by_key(|failed| failed.number);
                 return true;
             };
 
@@ -375,10 +393,10 @@ impl BulkDeliveryTracker {
         let at = batch.partition() as usize;
         if let Some(Some(run)) = self.open_batches.get_mut(at)
             && Arc::ptr_eq(&run.batch, batch)
-            && let Some(distance) =
-                number.checked_sub(run.first_number).and_then(|distance| u32::try_from(distance).ok())
+            && let Some(number_delta) =
+                number.checked_sub(run.first_number).and_then(|number_delta| u32::try_from(number_delta).ok())
         {
-            return run.records.push((index, distance));
+            return run.records.push(TrackedRecord { index_in_batch: index, number_delta });
         }
         self.begin_batch(at, batch, index, number);
     }
@@ -390,7 +408,7 @@ impl BulkDeliveryTracker {
         }
         self.started_batch_count += 1;
         let mut records = self.spare_lists.pop().unwrap_or_default();
-        records.push((index, 0));
+        records.push(TrackedRecord { index_in_batch: index, number_delta: 0 });
         let before = self.open_batches[at].replace(BulkProducerBatchRecords {
             batch: batch.clone(),
             first_number: number,
@@ -433,19 +451,20 @@ impl BulkDeliveryTracker {
         let written = self.report.written.entry(batch_records.batch.partition());
         match (batch_records.batch.written_base_offset(), &batch_records.records[..]) {
             // The batch was written as a whole, so the records' results need not be checked individually.
-            (Some(base), [(first, _), ..]) => {
-                let last = batch_records.records.last().map_or(*first, |(last, _)| *last);
+            (Some(base), [TrackedRecord { index_in_batch: first, .. }, ..]) => {
+                let last = batch_records.records.last().map_or(*first, |record| record.index_in_batch);
                 let offset_of = |index: u32| base.map(|base| base + i64::from(index));
                 written.or_default().add(batch_records.records.len() as u64, offset_of(*first), offset_of(last));
             }
             _ => {
                 let mut summary = PartitionWriteSummary::default();
-                for (index, number_delta) in &batch_records.records {
-                    let delivery = batch_records.batch.delivery(*index, -1);
+                for TrackedRecord { index_in_batch, number_delta } in &batch_records.records {
+                    let delivery = batch_records.batch.delivery(*index_in_batch, -1);
                     match delivery.peek() {
                         Some(Ok(delivered)) => summary.add(1, delivered.offset, delivered.offset),
                         Some(Err(error)) => {
-                            self.report.failed.push((batch_records.first_number + u64::from(*number_delta), error));
+                            let number = batch_records.first_number + u64::from(*number_delta);
+                            self.report.failed.push(FailedRecord { number, error });
                             self.report.deliveries.push(delivery);
                         }
                         // Unreachable, because the batch is complete.

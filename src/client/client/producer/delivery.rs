@@ -89,15 +89,22 @@ pub(crate) enum BatchSplitPoint {
     Indexes(Vec<u32>),
 }
 
+/// Where a record is after its batch has been split.
+pub(crate) struct SplitPosition {
+    /// 0 for the first part, and 1 for the second.
+    pub(crate) part: usize,
+    /// The record's index in that part.
+    pub(crate) index: u32,
+}
+
 impl BatchSplitPoint {
-    /// Returns the part that contains a record, and the record's index in that part.
-    pub(crate) fn locate(&self, index: u32) -> (usize, u32) {
+    pub(crate) fn locate(&self, index: u32) -> SplitPosition {
         match self {
-            BatchSplitPoint::Before(end) if index < *end => (0, index),
-            BatchSplitPoint::Before(end) => (1, index - end),
+            BatchSplitPoint::Before(end) if index < *end => SplitPosition { part: 0, index },
+            BatchSplitPoint::Before(end) => SplitPosition { part: 1, index: index - end },
             BatchSplitPoint::Indexes(indexes) => match indexes.binary_search(&index) {
-                Ok(position) => (0, position as u32),
-                Err(removed) => (1, index - removed as u32),
+                Ok(position) => SplitPosition { part: 0, index: position as u32 },
+                Err(removed) => SplitPosition { part: 1, index: index - removed as u32 },
             },
         }
     }
@@ -275,6 +282,13 @@ fn record_error(culprits: &BatchRecordErrors, index: u32) -> Option<&ClientError
     Some(&culprits[position].1)
 }
 
+/// Whether reading a result marks its error as observed by the application.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ErrorObservation {
+    Mark,
+    Skip,
+}
+
 impl RecordDeliveryFuture {
     /// Returns the topic of the record.
     pub fn topic(&self) -> &Arc<str> {
@@ -293,12 +307,12 @@ impl RecordDeliveryFuture {
 
     /// Returns the result, once it is known, without marking an error as observed.
     pub fn peek(&self) -> Option<Result<DeliveredRecord>> {
-        self.resolve(false, |_| ())
+        self.resolve(ErrorObservation::Skip, |_| ())
     }
 
     /// Returns the result, once it is known. An error counts as observed, so the producer does not log it.
     pub fn result(&self) -> Option<Result<DeliveredRecord>> {
-        self.resolve(true, |_| ())
+        self.resolve(ErrorObservation::Mark, |_| ())
     }
 
     /// Runs `callback` when the record's whole batch is complete: immediately if it already is, and otherwise on the
@@ -322,11 +336,10 @@ impl RecordDeliveryFuture {
         Arc::ptr_eq(&self.batch, &other.batch)
     }
 
-    /// Returns the result, or calls `on_pending` with the list of wakers if there is none yet. `mark_observed` marks an
-    /// error as observed by the application.
+    /// Returns the result, or calls `on_pending` with the list of wakers if there is none yet.
     fn resolve(
         &self,
-        mark_observed: bool,
+        observation: ErrorObservation,
         on_pending: impl FnOnce(&mut Vec<Waker>),
     ) -> Option<Result<DeliveredRecord>> {
         // Follow splits and merges to the batch that contains the record, translating the record's index.
@@ -342,15 +355,15 @@ impl RecordDeliveryFuture {
                     }
                     BatchDeliveryState::Done(outcome, observed) => {
                         let result = self.record_result(outcome, index);
-                        if mark_observed && result.is_err() {
+                        if observation == ErrorObservation::Mark && result.is_err() {
                             observed.insert(index);
                         }
                         return Some(result);
                     }
                     BatchDeliveryState::Split(split_point, parts) => {
-                        let (part, index_in_part) = split_point.locate(index);
-                        index = index_in_part;
-                        parts[part].clone()
+                        let position = split_point.locate(index);
+                        index = position.index;
+                        parts[position.part].clone()
                     }
                     BatchDeliveryState::Joined(merged_batch, start) => {
                         index += *start;
@@ -381,7 +394,7 @@ impl Future for RecordDeliveryFuture {
     type Output = Result<DeliveredRecord>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let result = self.resolve(true, |wakers| {
+        let result = self.resolve(ErrorObservation::Mark, |wakers| {
             // A task that awaits many records of a batch needs only one waker.
             if !wakers.last().is_some_and(|last| last.will_wake(context.waker())) {
                 wakers.push(context.waker().clone());

@@ -43,11 +43,17 @@ impl fmt::Display for TopicSendFailureSummary {
     }
 }
 
+#[derive(Debug)]
+struct FailedBatch {
+    failed_at: Duration,
+    delivery: Arc<BatchDeliveryHandle>,
+}
+
 /// The failed batches that have not been reported yet. All times are on the monotonic clock.
 #[derive(Debug, Default)]
 pub struct UnreportedSendFailures {
-    /// Each batch with the time of its failure, oldest first.
-    batches: Vec<(Duration, Arc<BatchDeliveryHandle>)>,
+    /// Oldest first.
+    batches: Vec<FailedBatch>,
     not_before: Duration,
     /// When recent summaries were logged.
     summary_times: Vec<Duration>,
@@ -55,7 +61,7 @@ pub struct UnreportedSendFailures {
 
 impl UnreportedSendFailures {
     pub(super) fn push(&mut self, now: Duration, batch: Arc<BatchDeliveryHandle>) {
-        self.batches.push((now, batch));
+        self.batches.push(FailedBatch { failed_at: now, delivery: batch });
     }
 
     /// Returns whether there is nothing left to report.
@@ -65,8 +71,8 @@ impl UnreportedSendFailures {
 
     /// Returns when the next periodic report is due.
     pub(super) fn due_at(&self) -> Option<Duration> {
-        let (failed_at, _) = self.batches.first()?;
-        Some(self.not_before.max(*failed_at + OBSERVATION_WINDOW + BURST))
+        let failed_at = self.batches.first()?.failed_at;
+        Some(self.not_before.max(failed_at + OBSERVATION_WINDOW + BURST))
     }
 
     /// Takes the periodic report, which is empty unless it is due.
@@ -103,9 +109,10 @@ impl UnreportedSendFailures {
     fn take(&mut self, select: impl Fn(Duration, &Arc<BatchDeliveryHandle>) -> bool) -> Vec<TopicSendFailureSummary> {
         let mut by_topic: BTreeMap<Arc<str>, Vec<TopicSendFailureSummary>> = BTreeMap::new();
         // A batch is pushed just before its result is set, so it may not be done yet.
-        let selected = self.batches.extract_if(.., |(failed_at, batch)| select(*failed_at, batch) && batch.is_done());
-        for (_, batch) in selected {
-            batch.for_each_unobserved(|topic, error| {
+        let selected =
+            self.batches.extract_if(.., |batch| select(batch.failed_at, &batch.delivery) && batch.delivery.is_done());
+        for batch in selected {
+            batch.delivery.for_each_unobserved(|topic, error| {
                 let error = error.root_cause();
                 let groups = by_topic.entry(topic.clone()).or_default();
                 match groups.iter_mut().find(|group| is_same_kind(&group.error, error)) {

@@ -28,7 +28,10 @@ use super::accumulator::RecordAccumulator;
 use super::coordinator::TransactionManager;
 use super::delivery::BatchDeliveryOutcome;
 use super::partition_queue::UnsentBatchQueue;
-use super::partitions::{CompletedBatch, FailureScope, InFlightBatch, ProduceBatchScheduler, ProducerSendContext};
+use super::partitions::{
+    CompletedBatch, FailureScope, InFlightBatch, PartitionStatusChange, ProduceBatchScheduler, ProducerSendContext,
+    SplitBatch, VersionedProduceRequest,
+};
 use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
@@ -48,8 +51,7 @@ pub struct OutgoingProduceRequest {
 /// Events and requests for the sender to act on.
 #[derive(Default)]
 pub struct ProducerStateMachineOutput {
-    /// Partition status changes: the error if a partition cannot be written, or `None` if it has recovered.
-    pub(crate) status_changes: Vec<(String, Option<ClientError>)>,
+    pub(crate) status_changes: Vec<PartitionStatusChange>,
     /// The topics whose size limit the sender should fetch and pass to [`ProducerStateMachine::set_max_batch_size`].
     pub topics_needing_limits: Vec<Arc<str>>,
     /// Whether the cluster metadata appears to be stale.
@@ -166,7 +168,7 @@ impl ProducerStateMachine {
     }
 
     fn build_request(&self, node: NodeId, batches: Vec<InFlightBatch>) -> OutgoingProduceRequest {
-        let (request, max_version) = self.scheduler.build_request(&batches);
+        let VersionedProduceRequest { request, max_version } = self.scheduler.build_request(&batches);
         OutgoingProduceRequest { node, request, max_version, batches }
     }
 
@@ -223,7 +225,7 @@ impl ProducerStateMachine {
         self.output.wants_metadata |= results.wants_metadata;
         self.output.topics_needing_limits.extend(results.topics_needing_limits);
         results.coalesced.iter().for_each(|batch| self.accumulator.release_batch(batch, 0));
-        for (whole, parts) in results.split {
+        for SplitBatch { whole, parts } in results.split {
             parts.iter().for_each(|part| self.accumulator.track_batch(part));
             self.accumulator.release_batch(&whole, 0);
         }

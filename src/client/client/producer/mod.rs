@@ -54,7 +54,7 @@ use tokio::task::{AbortHandle, JoinHandle};
 use crate::metrics::ProducerSnapshot;
 use crate::{ClientError, ConnectionFactory, Result};
 use accumulator::{RecordAccumulator, RecordAppendRejection};
-pub use bulk::BulkProducer;
+pub use bulk::{BulkProducer, FailedRecord};
 use coordinator::TransactionManager;
 use delivery::{BatchDeliveryHandle, BatchDeliveryOutcome};
 pub use delivery::{DeliveredRecord, RecordDeliveryFuture};
@@ -265,9 +265,10 @@ impl Producer {
     /// The errors of [`NetworkClient::topic`].
     pub async fn partitions(&self, topic: &str, within: Duration) -> Result<Arc<CachedTopicMetadata>> {
         let name = topic.into();
+        let auto_create = true;
         let topic = tokio::select! {
             biased;
-            topic = self.network.topic(&name, true, within) => topic?,
+            topic = self.network.topic(&name, auto_create, within) => topic?,
             () = self.accumulator.shutdown.begun() => return Err(self.accumulator.closed_error()),
         };
         self.accumulator.set_partitions(&topic.name, topic.id, topic.partitions.len());
@@ -390,7 +391,8 @@ impl Producer {
             && transactions.check_accepts_records().is_ok()
         {
             let now = self.network.connector().clock.monotonic();
-            transactions.handle_event(|transaction| transaction.on_record_failed(error.clone(), false, now));
+            let was_sent = false;
+            transactions.handle_event(|transaction| transaction.on_record_failed(error.clone(), was_sent, now));
             self.accumulator.sender_wakeup.notify_one();
         }
     }

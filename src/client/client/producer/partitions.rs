@@ -67,18 +67,29 @@ pub(crate) struct CompletedBatch {
     pub(crate) was_sent: bool,
 }
 
+/// A batch that was split, and the batches that replace it.
+pub(crate) struct SplitBatch {
+    pub(crate) whole: Arc<BatchDeliveryHandle>,
+    pub(crate) parts: Vec<Arc<BatchDeliveryHandle>>,
+}
+
+/// A change in whether a partition can be written.
+pub(crate) struct PartitionStatusChange {
+    pub(crate) partition_name: String,
+    /// `None` if the partition has recovered.
+    pub(crate) error: Option<ClientError>,
+}
+
 /// The output accumulated since the last call to [`ProduceBatchScheduler::take_results`].
 #[derive(Default)]
 pub(crate) struct BatchSchedulerOutput {
     pub(crate) completed: Vec<CompletedBatch>,
-    /// Batches that were split, and their parts.
-    pub(crate) split: Vec<(Arc<BatchDeliveryHandle>, Vec<Arc<BatchDeliveryHandle>>)>,
+    pub(crate) split: Vec<SplitBatch>,
     /// Batches whose records and memory reservation were merged into an earlier batch.
     pub(crate) coalesced: Vec<Arc<BatchDeliveryHandle>>,
     /// The topics whose size limit should be fetched and passed to [`ProduceBatchScheduler::set_max_batch_size`].
     pub(crate) topics_needing_limits: Vec<Arc<str>>,
-    /// Partition status changes: the error if a partition cannot be written, or `None` if it has recovered.
-    pub(crate) status_changes: Vec<(String, Option<ClientError>)>,
+    pub(crate) status_changes: Vec<PartitionStatusChange>,
     /// Whether the cluster metadata appears to be stale.
     pub(crate) wants_metadata: bool,
 }
@@ -92,6 +103,12 @@ pub(crate) struct ProducerSendContext<'a> {
     pub(crate) view: &'a MetadataSnapshot,
     /// Whether batches are sent without waiting for `linger.ms`.
     pub(crate) skips_linger: bool,
+}
+
+/// A produce request, and the highest version that it may use.
+pub(crate) struct VersionedProduceRequest {
+    pub(crate) request: ProduceRequest,
+    pub(crate) max_version: i16,
 }
 
 /// Which waiting batches to fail.
@@ -235,11 +252,13 @@ impl ProduceBatchScheduler {
         if scope == FailureScope::All {
             for sealed in partition.take_older(oldest) {
                 self.has_gaps = true;
-                self.results.fail(sealed.delivery, sealed.reserved_bytes, error.clone(), true);
+                let was_sent = true;
+                self.results.fail(sealed.delivery, sealed.reserved_bytes, error.clone(), was_sent);
             }
         }
         for waiting in partition.queue.take_older(oldest) {
-            self.results.fail(waiting.delivery, waiting.reserved_bytes, error.clone(), false);
+            let was_sent = false;
+            self.results.fail(waiting.delivery, waiting.reserved_bytes, error.clone(), was_sent);
         }
     }
 
@@ -387,7 +406,9 @@ impl ProduceBatchScheduler {
         if let Err(code) = view.leader_or_error(&name) {
             let error = ClientError::kafka(code, partition.name());
             partition.last_error = Some(error.clone());
-            self.results.status_changes.push((partition.name(), Some(error)));
+            self.results
+                .status_changes
+                .push(PartitionStatusChange { partition_name: partition.name(), error: Some(error) });
         }
     }
 
@@ -410,8 +431,8 @@ impl ProduceBatchScheduler {
         self.wake_at.take()
     }
 
-    /// Builds the produce request for one broker's batches, and returns it with the highest version that it may use.
-    pub(crate) fn build_request(&self, sent: &[InFlightBatch]) -> (ProduceRequest, i16) {
+    /// Builds the produce request for one broker's batches.
+    pub(crate) fn build_request(&self, sent: &[InFlightBatch]) -> VersionedProduceRequest {
         let mut topics = Vec::<TopicProduceData>::new();
         let mut max_version = i16::MAX;
         for InFlightBatch { slot, topic_id, sealed, .. } in sent {
@@ -443,7 +464,7 @@ impl ProduceBatchScheduler {
             timeout_ms: self.config.request_timeout.as_millis().min(i32::MAX as u128) as i32,
             topic_data: topics,
         };
-        (request, max_version)
+        VersionedProduceRequest { request, max_version }
     }
 
     /// Returns the InitProducerId request of an idempotent producer, if one is needed and due.

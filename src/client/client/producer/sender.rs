@@ -23,7 +23,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::RecordAccumulator;
 use super::machine::{OutgoingProduceRequest, ProducerStateMachine};
-use super::partitions::InFlightBatch;
+use super::partitions::{InFlightBatch, PartitionStatusChange};
 use super::transaction::TxnResponse;
 use super::{batch_size, failures};
 use crate::{ClientError, Result};
@@ -350,10 +350,10 @@ impl ProducerSender {
             let size = batch_size::max_coalesced_size(self.network.clone(), self.config.clone(), topic.clone());
             self.tasks.push(Box::pin(async move { SenderEvent::BatchLimitFetched(topic, size.await) }));
         }
-        for (name, error) in output.status_changes {
+        for PartitionStatusChange { partition_name, error } in output.status_changes {
             match error {
-                Some(error) => self.network.record_error(&name, &error),
-                None => self.network.connection_errors().record_recovery(&name),
+                Some(error) => self.network.record_error(&partition_name, &error),
+                None => self.network.connection_errors().record_recovery(&partition_name),
             }
         }
     }
@@ -377,8 +377,9 @@ impl ProducerSender {
         self.metadata_refresh.is_sent = true;
         let network = self.network.clone();
         let refreshing = async move {
+            let auto_create = true;
             SenderEvent::MetadataRefreshed(
-                network.refresh_with_auto_create(MetadataRequestScope::Topics(&topics), true).await,
+                network.refresh_with_auto_create(MetadataRequestScope::Topics(&topics), auto_create).await,
             )
         };
         self.tasks.push(Box::pin(refreshing));

@@ -132,6 +132,12 @@ struct PendingTxnOffsetCommit {
     is_group_added: bool,
 }
 
+#[derive(Debug)]
+struct SentTxnRequest {
+    request: InFlightTxnRequest,
+    sent_at: Duration,
+}
+
 /// The transaction state machine of one producer.
 #[derive(Debug)]
 pub struct TxnStateMachine {
@@ -154,8 +160,7 @@ pub struct TxnStateMachine {
     needs_new_epoch: bool,
     /// The error that has made the producer permanently unusable.
     fatal_error: Option<ClientError>,
-    /// The request in flight, and when it was sent.
-    in_flight: Option<(InFlightTxnRequest, Duration)>,
+    in_flight: Option<SentTxnRequest>,
     failures: u32,
     last_error: Option<ClientError>,
     /// When the next request may be sent.
@@ -322,12 +327,14 @@ impl TxnStateMachine {
 
     /// Commits the transaction. All of its batches must have completed.
     pub(crate) fn commit(&mut self, now: Duration) -> TxnOperationId {
-        self.end(true, now)
+        let committed = true;
+        self.end(committed, now)
     }
 
     /// Aborts the transaction. All of its batches must have completed.
     pub(crate) fn abort(&mut self, now: Duration) -> TxnOperationId {
-        self.end(false, now)
+        let committed = false;
+        self.end(committed, now)
     }
 
     /// Commits or aborts the transaction. All of its batches must have completed.

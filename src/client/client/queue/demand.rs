@@ -26,11 +26,23 @@ pub(super) struct ShareFetchDemand {
     batch_size: usize,
     /// When a caller last waited for a record, or took one.
     last_demand_at: Duration,
-    /// The times and counts of recently taken records.
-    recent_takes: VecDeque<(Duration, usize)>,
-    /// The brokers whose last response contained records, in round-robin order. Each entry holds the number of records
-    /// requested from that broker and not yet returned.
-    brokers_with_records: VecDeque<(NodeId, usize)>,
+    recent_takes: VecDeque<TakenRecords>,
+    /// The brokers whose last response contained records, in round-robin order.
+    brokers_with_records: VecDeque<BrokerWithRecords>,
+}
+
+/// The records that callers took at about the same time.
+#[derive(Debug)]
+struct TakenRecords {
+    taken_at: Duration,
+    count: usize,
+}
+
+#[derive(Debug)]
+struct BrokerWithRecords {
+    node: NodeId,
+    /// The number of records requested from the broker and not yet returned.
+    requested_records: usize,
 }
 
 /// The limits for one ShareFetch request.
@@ -78,8 +90,8 @@ impl ShareFetchDemand {
         self.last_demand_at = now;
         match self.recent_takes.back_mut() {
             // Merge nearby samples, because the exact time does not matter.
-            Some((at, count)) if now.saturating_sub(*at) < PREFETCH_WINDOW / 25 => *count += 1,
-            _ => self.recent_takes.push_back((now, 1)),
+            Some(taken) if now.saturating_sub(taken.taken_at) < PREFETCH_WINDOW / 25 => taken.count += 1,
+            _ => self.recent_takes.push_back(TakenRecords { taken_at: now, count: 1 }),
         }
     }
 
@@ -92,17 +104,20 @@ impl ShareFetchDemand {
         max_records: usize,
         now: Duration,
     ) -> Option<ShareFetchRequestLimits> {
-        while self.recent_takes.front().is_some_and(|(at, _)| now.saturating_sub(*at) > PREFETCH_WINDOW) {
+        while self.recent_takes.front().is_some_and(|taken| now.saturating_sub(taken.taken_at) > PREFETCH_WINDOW) {
             self.recent_takes.pop_front();
         }
 
         // Prefetch as many records as were taken recently, plus one for each waiting caller.
-        let recent: usize = self.recent_takes.iter().map(|(_, count)| count).sum();
+        let recent: usize = self.recent_takes.iter().map(|taken| taken.count).sum();
         let batch = if self.has_waiting_callers() { self.batch_size } else { 0 };
         let wanted = (recent + self.waiting_callers).max(batch).min(max_records);
-        let position = self.brokers_with_records.iter().position(|(broker, _)| *broker == node);
-        let requested: usize =
-            if position.is_some() { self.brokers_with_records.iter().map(|(_, records)| records).sum() } else { 0 };
+        let position = self.brokers_with_records.iter().position(|broker| broker.node == node);
+        let requested: usize = if position.is_some() {
+            self.brokers_with_records.iter().map(|broker| broker.requested_records).sum()
+        } else {
+            0
+        };
         let available = ready + requested;
 
         // Refill only once less than half of the target is buffered or requested.
@@ -114,14 +129,14 @@ impl ShareFetchDemand {
         let mut should_wait = true;
         if let Some(position) = position {
             // Brokers that have records take turns. The next is the first one without an outstanding request.
-            let turn = self.brokers_with_records.iter().position(|(_, records)| *records == 0);
+            let turn = self.brokers_with_records.iter().position(|broker| broker.requested_records == 0);
             if turn != Some(position) {
                 return None;
             }
             self.brokers_with_records.remove(position);
             // Disable long polling only if another broker is known to have records.
             if !self.brokers_with_records.is_empty() {
-                self.brokers_with_records.push_back((node, records));
+                self.brokers_with_records.push_back(BrokerWithRecords { node, requested_records: records });
                 should_wait = false;
             }
         }
@@ -130,11 +145,11 @@ impl ShareFetchDemand {
 
     /// Records whether a broker's response contained records.
     pub(super) fn on_fetch_response(&mut self, node: NodeId, has_records: bool) {
-        let position = self.brokers_with_records.iter().position(|(rich, _)| *rich == node);
+        let position = self.brokers_with_records.iter().position(|broker| broker.node == node);
         match (position, has_records) {
-            (Some(position), true) => self.brokers_with_records[position].1 = 0,
+            (Some(position), true) => self.brokers_with_records[position].requested_records = 0,
             (Some(position), false) => drop(self.brokers_with_records.remove(position)),
-            (None, true) => self.brokers_with_records.push_front((node, 0)),
+            (None, true) => self.brokers_with_records.push_front(BrokerWithRecords { node, requested_records: 0 }),
             (None, false) => {}
         }
     }

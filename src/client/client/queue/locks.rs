@@ -198,15 +198,18 @@ impl AcquisitionLocks {
         acknowledgements
     }
 
-    /// Handles the response to a renewal. A lock that was not renewed is lost.
-    pub(super) fn on_renewal_response(&mut self, node: NodeId, report: AcknowledgedRange, is_ok: bool, now: Duration) {
+    /// Schedules the next renewal of locks that the broker has renewed.
+    pub(super) fn on_renewed(&mut self, node: NodeId, range: AcknowledgedRange, now: Duration) {
         let due = now + self.duration / RENEWAL_DIVISOR;
-        if let Some(locked) = self.partitions.get_mut(&(node, report.partition)) {
-            if is_ok {
-                locked.unacknowledged.change(report.first, report.last, |run| *run.value = due);
-            } else {
-                locked.unacknowledged.remove(report.first, report.last);
-            }
+        if let Some(locked) = self.partitions.get_mut(&(node, range.partition)) {
+            locked.unacknowledged.change(range.first, range.last, |run| *run.value = due);
+        }
+    }
+
+    /// Forgets locks that the broker did not renew, because they are lost.
+    pub(super) fn on_renewal_failed(&mut self, node: NodeId, range: AcknowledgedRange) {
+        if let Some(locked) = self.partitions.get_mut(&(node, range.partition)) {
+            locked.unacknowledged.remove(range.first, range.last);
         }
     }
 
@@ -250,7 +253,7 @@ mod tests {
 
     use super::*;
 
-    const PARTITION: PartitionId = (Uuid([1; 16]), 0);
+    const PARTITION: PartitionId = PartitionId { topic_id: Uuid([1; 16]), index: 0 };
     const LOCK: Duration = Duration::from_secs(30);
 
     fn report(first: Offset, last: Offset, kind: AcknowledgeType) -> AcknowledgedRange {
@@ -300,11 +303,11 @@ mod tests {
         let renewal = report(1, 4, AcknowledgeType::Renew);
         assert_eq!(locks.take_acknowledgements(1, true, due), [renewal]);
         assert_eq!((locks.next_renewal(1), locks.take_acknowledgements(1, true, due)), (None, Vec::new()));
-        locks.on_renewal_response(1, renewal, true, due);
+        locks.on_renewed(1, renewal, due);
         assert_eq!(locks.next_renewal(1), Some(Duration::from_secs(30)));
         locks.renew_soon(PARTITION, 2);
         assert_eq!(locks.take_acknowledgements(1, true, due), [report(2, 2, AcknowledgeType::Renew)]);
-        locks.on_renewal_response(1, renewal, false, due);
+        locks.on_renewal_failed(1, renewal);
         assert!(!locks.acknowledge(PARTITION, 2, AcknowledgeType::Accept));
     }
 }

@@ -236,8 +236,9 @@ impl ShareConsumerInner {
 
         if let Some(assignment) = response.assignment {
             let topics = assignment.topic_partitions.into_iter();
-            let partitions =
-                topics.flat_map(|topic| topic.partitions.into_iter().map(move |index| (topic.topic_id, index)));
+            let partitions = topics.flat_map(|topic| {
+                topic.partitions.into_iter().map(move |index| PartitionId { topic_id: topic.topic_id, index })
+            });
             self.state.lock().assigned = Arc::new(partitions.collect());
             self.wake_tasks();
         }
@@ -269,9 +270,9 @@ impl ShareConsumerInner {
     pub(super) fn leaders(&self) -> BTreeMap<PartitionId, Option<NodeId>> {
         let view = self.network.view();
         let assigned = self.state.lock().assigned.clone();
-        let leader = |(topic, index): &PartitionId| {
-            let topic = view.topics.values().find(|known| known.id == *topic)?;
-            topic.partitions.get(usize::try_from(*index).ok()?)?.leader
+        let leader = |partition: &PartitionId| {
+            let topic = view.topics.values().find(|known| known.id == partition.topic_id)?;
+            topic.partitions.get(usize::try_from(partition.index).ok()?)?.leader
         };
         assigned.iter().map(|partition| (*partition, leader(partition))).collect()
     }

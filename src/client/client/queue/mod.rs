@@ -52,7 +52,11 @@ use state::ShareConsumerState;
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A topic id and a partition index.
-type PartitionId = (Uuid, i32);
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct PartitionId {
+    topic_id: Uuid,
+    index: i32,
+}
 
 /// The configuration of a queue.
 #[derive(Debug, Clone)]

@@ -19,7 +19,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::task::JoinHandle;
 
 use super::locks::{AcknowledgeType, AcknowledgedRange};
-use super::session::{ShareSession, acquired_records};
+use super::session::{CorruptRange, ShareSession, acquired_records};
 use super::state::PrefetchedShareRecords;
 use super::{PartitionId, ShareConsumerInner};
 use crate::{ClientError, Result};
@@ -313,7 +313,7 @@ impl ShareConsumerInner {
                 continue;
             };
             for partition in topic.partitions {
-                let id = (topic.topic_id, partition.partition_index);
+                let id = PartitionId { topic_id: topic.topic_id, index: partition.partition_index };
                 let subject = format!("share fetch from {}-{}", topic_metadata.name, partition.partition_index);
                 match partition.error_code {
                     ErrorCode::NONE => {
@@ -360,7 +360,7 @@ impl ShareConsumerInner {
             return false;
         }
 
-        let partition = Arc::new(TopicPartition::new(topic, id.1));
+        let partition = Arc::new(TopicPartition::new(topic, id.index));
         let budget = self.state.lock().decompression_budget();
         let fetched = acquired_records(&partition, &data.records, &data.acquired_records, budget);
         let now = self.network.connector().clock.monotonic();
@@ -370,19 +370,19 @@ impl ShareConsumerInner {
             state.locks.add(node, id, range.first_offset, range.last_offset, lock_duration, now);
         }
         // Acquired offsets without a record, such as transaction markers, must be acknowledged too.
-        for (first, last) in fetched.gaps {
-            state.locks.acknowledge_range(id, first, last, AcknowledgeType::Gap);
+        for gap in fetched.gaps {
+            state.locks.acknowledge_range(id, *gap.start(), *gap.end(), AcknowledgeType::Gap);
         }
-        for (first, last, error) in fetched.corrupt_ranges {
+        for CorruptRange { first, last, error } in fetched.corrupt_ranges {
             tracing::error!("{partition} has a damaged batch, so the group skips offsets {first} to {last}: {error}");
             state.locks.acknowledge_range(id, first, last, AcknowledgeType::Reject);
         }
 
         let has_records = !fetched.jobs.is_empty();
-        let ready = fetched.jobs.into_iter().map(|(records, deliveries)| PrefetchedShareRecords {
-            records,
-            delivery_count: deliveries,
-            topic_id: id.0,
+        let ready = fetched.jobs.into_iter().map(|job| PrefetchedShareRecords {
+            records: job.records,
+            delivery_count: job.delivery_count,
+            topic_id: id.topic_id,
             acquired_at: now,
         });
         state.add(ready);
@@ -412,8 +412,8 @@ impl ShareConsumerInner {
         now: Duration,
     ) -> bool {
         let partition_code = |partition: PartitionId| {
-            let topic = response.responses.iter().find(|topic| topic.topic_id == partition.0)?;
-            let data = topic.partitions.iter().find(|data| data.partition_index == partition.1)?;
+            let topic = response.responses.iter().find(|topic| topic.topic_id == partition.topic_id)?;
+            let data = topic.partitions.iter().find(|data| data.partition_index == partition.index)?;
             Some(data.error_code)
         };
 
@@ -429,11 +429,11 @@ impl ShareConsumerInner {
             // A retry cannot help after a leader change, because the locks are lost with the old leader.
             let is_temporary = code.retriable() && !ClientError::kafka(code, "").wants_metadata();
             match (range.kind, code) {
-                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.on_renewal_response(node, *range, true, now),
+                (AcknowledgeType::Renew, ErrorCode::NONE) => state.locks.on_renewed(node, *range, now),
                 (AcknowledgeType::Renew, code) => {
-                    state.locks.on_renewal_response(node, *range, false, now);
+                    state.locks.on_renewal_failed(node, *range);
                     let group = &self.config.group_id;
-                    let index = range.partition.1;
+                    let index = range.partition.index;
                     let AcknowledgedRange { first, last, .. } = range;
                     tracing::warn!(
                         "group {group}: the locks of jobs {first} to {last} of partition {index} were not renewed, so \
@@ -454,7 +454,7 @@ impl ShareConsumerInner {
                 (AcknowledgeType::HandBack, _) => {}
                 _ => {
                     state.counts.late += job_count;
-                    let index = range.partition.1;
+                    let index = range.partition.index;
                     let AcknowledgedRange { first, last, .. } = range;
                     tracing::warn!(
                         "group {}: the broker did not confirm the acknowledgement of jobs {first} to {last} of partition \
@@ -473,7 +473,8 @@ impl ShareConsumerInner {
         let lost = state.locks.drop_broker_locks(node);
         state.counts.late += lost;
         state.are_leaders_stale |= is_stale;
-        state.demand.on_fetch_response(node, false);
+        let has_records = false;
+        state.demand.on_fetch_response(node, has_records);
         state.fetching_brokers.remove(&node);
         state.acknowledging_brokers.remove(&node);
         drop(state);

@@ -3,6 +3,7 @@
 //! Fetches and acknowledgements share one epoch counter, and must reach the broker in epoch order.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -135,21 +136,34 @@ impl ShareSession {
 /// Groups partitions by topic.
 fn by_topic<T>(partitions: impl IntoIterator<Item = (PartitionId, T)>) -> BTreeMap<Uuid, Vec<(i32, T)>> {
     let mut topics: BTreeMap<Uuid, Vec<(i32, T)>> = BTreeMap::new();
-    for ((topic, index), value) in partitions {
-        topics.entry(topic).or_default().push((index, value));
+    for (partition, value) in partitions {
+        topics.entry(partition.topic_id).or_default().push((partition.index, value));
     }
     topics
+}
+
+/// Records that are locked for this member and share a delivery count.
+#[derive(Debug)]
+pub(super) struct LockedRecords {
+    pub(super) records: WaitingRecords,
+    pub(super) delivery_count: i16,
+}
+
+/// An inclusive range of locked offsets whose batch is corrupt.
+#[derive(Debug)]
+pub(super) struct CorruptRange {
+    pub(super) first: Offset,
+    pub(super) last: Offset,
+    pub(super) error: BatchError,
 }
 
 /// The records of one partition in a response.
 #[derive(Debug, Default)]
 pub(super) struct ShareFetchedRecords {
-    /// The records locked for this member, with their delivery counts.
-    pub(super) jobs: Vec<(WaitingRecords, i16)>,
+    pub(super) jobs: Vec<LockedRecords>,
     /// Ranges of locked offsets that contain no record.
-    pub(super) gaps: Vec<(Offset, Offset)>,
-    /// Ranges of locked offsets whose batch is corrupt.
-    pub(super) corrupt_ranges: Vec<(Offset, Offset, BatchError)>,
+    pub(super) gaps: Vec<RangeInclusive<Offset>>,
+    pub(super) corrupt_ranges: Vec<CorruptRange>,
 }
 
 /// Extracts the records in the `acquired` ranges. The response may also contain records that were not acquired.
@@ -178,7 +192,7 @@ pub(super) fn acquired_records(
             let part = match batch.verify_crc().and_then(|()| FetchedBatch::new(partition, bytes.clone(), first)) {
                 Ok(part) => part,
                 Err(error) => {
-                    fetched.corrupt_ranges.push((first, last, error));
+                    fetched.corrupt_ranges.push(CorruptRange { first, last, error });
                     *next_offset = last + 1;
                     continue;
                 }
@@ -192,7 +206,7 @@ pub(super) fn acquired_records(
             let part = part.split_to(count);
             for record in part.records() {
                 if record.offset > *next_offset {
-                    fetched.gaps.push((*next_offset, record.offset - 1));
+                    fetched.gaps.push(*next_offset..=record.offset - 1);
                 }
                 *next_offset = record.offset + 1;
             }
@@ -204,13 +218,13 @@ pub(super) fn acquired_records(
                 WaitingRecords::Ready(part)
             };
             decompression_budget = decompression_budget.saturating_sub(decompressed_bytes);
-            fetched.jobs.push((records, range.delivery_count));
+            fetched.jobs.push(LockedRecords { records, delivery_count: range.delivery_count });
         }
     }
 
     for (range, next_offset) in acquired.iter().zip(next_offsets) {
         if next_offset <= range.last_offset {
-            fetched.gaps.push((next_offset, range.last_offset));
+            fetched.gaps.push(next_offset..=range.last_offset);
         }
     }
     fetched
@@ -236,18 +250,24 @@ mod tests {
     fn share_fetch_sends_only_partition_changes() {
         let config = ShareConsumerConfig::new("g", ["t".to_owned()]);
         let mut session = ShareSession::new("g", "m");
-        let both = BTreeSet::from([(TOPIC, 0), (TOPIC, 1)]);
+        let both =
+            BTreeSet::from([PartitionId { topic_id: TOPIC, index: 0 }, PartitionId { topic_id: TOPIC, index: 1 }]);
         let first = session.fetch(&both, ShareFetchRequestLimits { max_records: 5, should_wait: true }, &config);
         assert_eq!((first.share_session_epoch, first.topics[0].partitions.len()), (0, 2));
         assert_eq!((first.max_records, first.max_wait_ms), (5, 500));
         let next = session.fetch(
-            &BTreeSet::from([(TOPIC, 0)]),
+            &BTreeSet::from([PartitionId { topic_id: TOPIC, index: 0 }]),
             ShareFetchRequestLimits { max_records: 5, should_wait: false },
             &config,
         );
         assert_eq!((next.share_session_epoch, next.topics.len(), next.max_wait_ms), (1, 0, 0));
         assert_eq!(next.forgotten_topics_data[0].partitions, [1]);
-        let renewal = AcknowledgedRange { partition: (TOPIC, 1), first: 3, last: 4, kind: AcknowledgeType::Renew };
+        let renewal = AcknowledgedRange {
+            partition: PartitionId { topic_id: TOPIC, index: 1 },
+            first: 3,
+            last: 4,
+            kind: AcknowledgeType::Renew,
+        };
         let acknowledge = session.acknowledge(&[renewal], false);
         assert!(acknowledge.share_session_epoch == 2 && acknowledge.is_renew_ack);
         assert_eq!(acknowledge.topics[0].partitions[0].acknowledgement_batches[0].acknowledge_types, [4]);
@@ -267,12 +287,12 @@ mod tests {
         }
         let acquired = [AcquiredRecords { first_offset: 1, last_offset: 6, delivery_count: 1 }];
         let found = acquired_records(&Arc::new(TopicPartition::new("t", 0)), &records.into(), &acquired, 3000);
-        let is_decompressed = found.jobs.iter().map(|(part, _)| part.decompressed_bytes() > 0);
+        let is_decompressed = found.jobs.iter().map(|job| job.records.decompressed_bytes() > 0);
         assert_eq!(is_decompressed.collect::<Vec<_>>(), [true, true, false, false]);
-        assert_eq!(found.jobs.iter().flat_map(|(part, _)| part.offsets()).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(found.jobs.iter().flat_map(|job| job.records.offsets()).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
 
         let mut values = Vec::new();
-        for (mut part, _) in found.jobs {
+        for LockedRecords { records: mut part, .. } in found.jobs {
             while !part.is_empty() {
                 values.extend(part.split_first().records().map(|record| record.value.unwrap()[0]));
             }
@@ -290,9 +310,9 @@ mod tests {
             |first_offset, last_offset, delivery_count| AcquiredRecords { first_offset, last_offset, delivery_count };
         let acquired = [range(1, 2, 3), range(4, 9, 1), range(21, 21, 1), range(30, 31, 1)];
         let found = acquired_records(&partition, &records, &acquired, 0);
-        let jobs = found.jobs.iter().map(|(part, count)| (part.offsets(), *count));
+        let jobs = found.jobs.iter().map(|job| (job.records.offsets(), job.delivery_count));
         assert_eq!(jobs.collect::<Vec<_>>(), [(vec![1, 2], 3), (vec![4], 1), (vec![8, 9], 1)]);
-        assert_eq!(found.gaps, [(5, 7), (30, 31)]);
-        assert_eq!(found.corrupt_ranges.iter().map(|(first, last, _)| (*first, *last)).collect::<Vec<_>>(), [(21, 21)]);
+        assert_eq!(found.gaps, [5..=7, 30..=31]);
+        assert_eq!(found.corrupt_ranges.iter().map(|range| (range.first, range.last)).collect::<Vec<_>>(), [(21, 21)]);
     }
 }

@@ -8,7 +8,7 @@ use strandline_admin::Admin;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::NetworkClient;
 
-use super::ShareConsumerInner;
+use super::{PartitionId, ShareConsumerInner};
 
 /// The interval between checks. The brokers are queried only about jobs that were locked at two consecutive checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
@@ -64,7 +64,7 @@ fn oldest_jobs(weak: &Weak<ShareConsumerInner>) -> Option<HashMap<TopicPartition
     let view = inner.network.view();
 
     let mut oldest = HashMap::new();
-    for ((topic_id, index), offset) in first_offsets {
+    for (PartitionId { topic_id, index }, offset) in first_offsets {
         if let Some(topic) = view.topics.values().find(|topic| topic.id == topic_id) {
             oldest.insert(TopicPartition::new(&*topic.name, index), offset);
         }

@@ -215,7 +215,7 @@ impl ShareConsumerState {
         }
 
         let id = ShareConsumerRecordId {
-            partition: (topic_id, record.partition().partition),
+            partition: PartitionId { topic_id, index: record.partition().partition },
             offset: record.records().next()?.offset,
         };
         if !self.locks.is_locked(id.partition, id.offset) {
@@ -255,7 +255,7 @@ impl ShareConsumerState {
             if !predicate(prefetched) {
                 return true;
             }
-            let partition = (prefetched.topic_id, prefetched.records.partition_index());
+            let partition = PartitionId { topic_id: prefetched.topic_id, index: prefetched.records.partition_index() };
             for offset in prefetched.records.offsets() {
                 locks.acknowledge(partition, offset, AcknowledgeType::HandBack);
             }

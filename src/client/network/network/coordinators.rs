@@ -8,7 +8,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 
-use super::NetworkClient;
+use super::{HedgedResponse, NetworkClient};
 use crate::metadata::{CachedBrokerMetadata, MetadataSnapshot};
 
 /// The key types in FindCoordinator requests.
@@ -26,7 +26,8 @@ impl NetworkClient {
                 return Ok(*node);
             }
 
-            let (response, _) = self.call_hedged(|version| coordinator_request(GROUP_ID, group, version)).await?;
+            let HedgedResponse { response, .. } =
+                self.call_hedged(|version| coordinator_request(GROUP_ID, group, version)).await?;
             // Newer versions return a list of coordinators, and older versions use top-level fields.
             let (code, message, node, host, port) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id, found.host, found.port),
@@ -59,7 +60,8 @@ impl NetworkClient {
     /// The errors of [`NetworkClient::coordinator`].
     pub fn transaction_coordinator<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<NodeId>> {
         Box::pin(async move {
-            let (response, _) = self.call_hedged(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;
+            let HedgedResponse { response, .. } =
+                self.call_hedged(|version| coordinator_request(TRANSACTIONAL_ID, id, version)).await?;
             let (code, message, node) = match response.coordinators.into_iter().next() {
                 Some(found) => (found.error_code, found.error_message, found.node_id),
                 None => (response.error_code, response.error_message, response.node_id),

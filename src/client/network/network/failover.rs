@@ -119,6 +119,13 @@ async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
     }
 }
 
+/// A connection slot whose broker is known.
+struct KnownBrokerSlot {
+    node: NodeId,
+    purpose: BrokerConnectionPurpose,
+    slot: Arc<BrokerConnectionSlot>,
+}
+
 impl NetworkClient {
     /// Records a leader's response, and whether it returned or acknowledged new records. If a leader makes no progress
     /// for a few seconds, the watchdog checks with another broker whether it is still the leader.
@@ -134,7 +141,10 @@ impl NetworkClient {
 
     fn silent_brokers(&self) -> BTreeSet<NodeId> {
         let slots = self.broker_slots().into_iter();
-        slots.filter(|(_, _, slot)| slot.is_connecting() || slot.has_waited(SILENCE)).map(|(node, ..)| node).collect()
+        slots
+            .filter(|known| known.slot.is_connecting() || known.slot.has_waited(SILENCE))
+            .map(|known| known.node)
+            .collect()
     }
 
     /// Returns the brokers that have been silent for longer than their requests explain. `connecting_since` tracks the
@@ -144,7 +154,7 @@ impl NetworkClient {
 
         let mut overdue = BTreeSet::new();
         let mut connecting = HashMap::new();
-        for (node, purpose, slot) in self.broker_slots() {
+        for KnownBrokerSlot { node, purpose, slot } in self.broker_slots() {
             if slot.is_connecting() {
                 connecting.insert(node, connecting_since.get(&node).copied().unwrap_or(now));
             }
@@ -195,7 +205,8 @@ impl NetworkClient {
         *view = Arc::new(newer);
         drop(view);
 
-        for (node, _, slot) in self.broker_slots().into_iter().filter(|(node, ..)| replaced.contains(node)) {
+        let replaced_slots = self.broker_slots().into_iter().filter(|known| replaced.contains(&known.node));
+        for KnownBrokerSlot { node, slot, .. } in replaced_slots {
             tracing::info!("closing a connection to broker {node}: {REPLACED}");
             slot.abandon();
         }
@@ -211,18 +222,20 @@ impl NetworkClient {
         }
 
         let topics: Vec<Arc<str>> = self.view().topics.keys().cloned().collect();
-        let request = metadata_request(MetadataRequestScope::Topics(&topics), false, version);
+        let auto_create = false;
+        let request = metadata_request(MetadataRequestScope::Topics(&topics), auto_create, version);
         let response = connection.call_at(&request, version, self.config.request_timeout).await?;
         Ok(response.error_code.is_none().then_some(response))
     }
 
-    /// Returns the connection slots whose broker is known.
-    fn broker_slots(&self) -> Vec<(NodeId, BrokerConnectionPurpose, Arc<BrokerConnectionSlot>)> {
+    fn broker_slots(&self) -> Vec<KnownBrokerSlot> {
         let slots = self.slots.lock().clone();
         let nodes = self.watchdog.nodes_by_address.lock();
         slots
             .into_iter()
-            .filter_map(|((address, purpose), slot)| Some((*nodes.get(&address)?, purpose, slot)))
+            .filter_map(|((address, purpose), slot)| {
+                Some(KnownBrokerSlot { node: *nodes.get(&address)?, purpose, slot })
+            })
             .collect()
     }
 }

@@ -433,8 +433,8 @@ impl FetchPlanner {
                 break;
             }
             state.sizes = sizes;
-            let (chunk, records) = chunk_before(fetched, state.range.end);
-            self.push(index, chunk, records);
+            let CountedChunk { chunk, record_count } = chunk_before(fetched, state.range.end);
+            self.push(index, chunk, record_count);
         }
         Ok(())
     }
@@ -494,11 +494,16 @@ impl FetchPlanner {
     }
 }
 
+struct CountedChunk {
+    chunk: FetchedChunk,
+    record_count: u64,
+}
+
 /// Returns the batches that start before `end`, and their record count. Leading batches are kept, because their markers
 /// end aborted transactions.
-fn chunk_before(fetched: &FetchedBatches, end: Offset) -> (FetchedChunk, u64) {
+fn chunk_before(fetched: &FetchedBatches, end: Offset) -> CountedChunk {
     let mut length = 0;
-    let mut records = 0;
+    let mut record_count = 0;
     let mut next_offset = end;
     for batch in batches(&fetched.batches).map_while(std::result::Result::ok) {
         if batch.base_offset() >= end {
@@ -506,8 +511,10 @@ fn chunk_before(fetched: &FetchedBatches, end: Offset) -> (FetchedChunk, u64) {
             break;
         }
         length += batch.size_in_bytes();
-        records += u64::try_from(batch.record_count()).unwrap_or(0);
+        record_count += u64::try_from(batch.record_count()).unwrap_or(0);
         next_offset = batch.next_offset();
     }
-    (FetchedChunk { batches: fetched.batches.slice(..length), aborted: fetched.aborted.clone(), next_offset }, records)
+    let chunk =
+        FetchedChunk { batches: fetched.batches.slice(..length), aborted: fetched.aborted.clone(), next_offset };
+    CountedChunk { chunk, record_count }
 }

@@ -29,7 +29,7 @@ fn striped(sizes: impl IntoIterator<Item = u64>, factor: NodeId, used: NodeId) -
 
 fn applied(partitions: &[BalancerPartition], plan: &BalancePlan) -> Vec<BalancerPartition> {
     let mut after = partitions.to_vec();
-    for (index, target) in &plan.moves {
+    for PlannedMove { partition_index: index, replicas: target } in &plan.moves {
         after[*index].replicas.clone_from(target);
     }
     after
@@ -67,7 +67,7 @@ fn racks(brokers: &[BalancerBroker], replicas: &[NodeId]) -> usize {
 
 /// Returns the sum of `measure` over all newly placed replicas.
 fn copied(before: &[BalancerPartition], plan: &BalancePlan, measure: impl Fn(&BalancerPartition) -> u64) -> u64 {
-    let new = |(index, target): &(usize, Vec<NodeId>)| {
+    let new = |PlannedMove { partition_index: index, replicas: target }: &PlannedMove| {
         measure(&before[*index]) * target.iter().filter(|id| !before[*index].replicas.contains(id)).count() as u64
     };
     plan.moves.iter().map(new).sum()
@@ -97,7 +97,7 @@ proptest! {
             broker.eligibility = ReplicaPlacementEligibility::Closed;
         }
         let plan = balance(&brokers, &before);
-        for (index, target) in &plan.moves {
+        for PlannedMove { partition_index: index, replicas: target } in &plan.moves {
             let old = &before[*index].replicas;
             prop_assert_eq!((target.len(), target.iter().collect::<BTreeSet<_>>().len()), (old.len(), old.len()));
             prop_assert!(racks(&brokers, target) >= racks(&brokers, old));

@@ -36,7 +36,7 @@ use super::{
     is_unauthorized,
 };
 use crate::consumer::RebalanceEvent;
-use crate::consumer::assignor::{AssignorMember, PartitionAssignor};
+use crate::consumer::assignor::{AssignorMember, PartitionAssignor, PreviousAssignment};
 use crate::consumer::protocol::write_subscription;
 use crate::{ClientError, Result};
 
@@ -100,8 +100,7 @@ pub struct ClassicMember {
     owned: BTreeMap<TopicPartition, i32>,
     /// Owned partitions that a poll has reported as revoked. The next poll releases them.
     revoked: BTreeSet<TopicPartition>,
-    /// The partitions that an eager member revoked before this rebalance, and their generation.
-    previous_assignment: (Vec<TopicPartition>, i32),
+    previous_assignment: PreviousAssignment,
     /// Whether the owned partitions are lost.
     is_assignment_lost: bool,
     /// The ticket of the in-flight heartbeat.
@@ -128,7 +127,7 @@ impl ClassicMember {
             partition_counts: None,
             owned: BTreeMap::new(),
             revoked: BTreeSet::new(),
-            previous_assignment: (Vec::new(), -1),
+            previous_assignment: PreviousAssignment::NONE,
             is_assignment_lost: false,
             heartbeat_ticket: None,
             next_heartbeat_at: Duration::ZERO,
@@ -182,7 +181,8 @@ impl ClassicMember {
             self.owned.keys().filter(|name| is_eager || !topics.contains(&name.topic)).cloned().collect();
         if !revoked.is_empty() {
             if is_eager {
-                self.previous_assignment = (revoked.clone(), self.generation);
+                self.previous_assignment =
+                    PreviousAssignment { partitions: revoked.clone(), generation: self.generation };
             }
             return self.revoke(revoked);
         }
@@ -416,7 +416,7 @@ impl ClassicMember {
             self.member_id.clear();
         }
 
-        self.previous_assignment = (Vec::new(), -1);
+        self.previous_assignment = PreviousAssignment::NONE;
         self.rebalance = RebalanceProgress::Due;
         self.partition_counts = None;
         self.heartbeat_ticket = None;

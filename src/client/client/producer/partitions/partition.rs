@@ -98,6 +98,29 @@ impl SealedBatch {
 /// A rejected batch and the broker's error.
 pub(super) type RejectedBatch = (SealedBatch, ClientError);
 
+/// A batch that was rejected as out of sequence, and whose outcome a newer batch has revealed.
+pub(super) struct SettledBatch {
+    pub(super) batch: SealedBatch,
+    pub(super) error: ClientError,
+    /// Whether the batch is in the log despite the rejection.
+    pub(super) is_written: bool,
+}
+
+/// The position of a written batch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct WrittenBatchPosition {
+    order: BatchOrderKey,
+    /// The offset that follows the batch, if the broker returned one.
+    end_offset: Option<Offset>,
+}
+
+/// A batch from which invalid records were removed.
+struct RecordRemoval {
+    order: BatchOrderKey,
+    /// The error for the records that fail as a result.
+    error: ClientError,
+}
+
 /// The send state of one partition.
 pub(crate) struct PartitionProduceState {
     pub(crate) queue: Arc<UnsentBatchQueue>,
@@ -124,13 +147,11 @@ pub(crate) struct PartitionProduceState {
     next_sequence: i32,
     /// Whether the broker knows the producer: a batch was written under `identity`, and no attempt has failed since.
     is_producer_known: bool,
-    /// The newest written batch, and the offset that follows it.
-    newest_written: Option<(BatchOrderKey, Option<Offset>)>,
+    newest_written: Option<WrittenBatchPosition>,
     /// The newest sequenced batch that has failed. Cleared once a newer batch is written.
     sequence_gap: Option<BatchOrderKey>,
-    /// The oldest batch of this epoch from which invalid records were removed, and the error for records that fail as a
-    /// result.
-    removed_records: Option<(BatchOrderKey, ClientError)>,
+    /// The oldest batch of this epoch from which invalid records were removed.
+    removed_records: Option<RecordRemoval>,
     /// The newest batch that was ever sent.
     last_sent: BatchOrderKey,
     /// The largest batch size that the topic is known to accept.
@@ -341,18 +362,13 @@ impl PartitionProduceState {
         self.size_probe.take_if(|order| *order == sealed.order);
     }
 
-    /// Records that a batch is in the log. Returns the older rejected batches, each with a flag for whether it is in
-    /// the log too.
+    /// Records that a batch is in the log. Returns the older rejected batches, which its success settles.
     ///
     /// A broker that has forgotten the producer accepts a batch without its predecessors. A rejected batch therefore
     /// counts as written only if no newer batch has overtaken it and the offsets leave room for its records. If the
     /// broker forgets the producer while responses are being lost, other producers' records in that offset range can
     /// hide the gap.
-    pub(super) fn on_batch_written(
-        &mut self,
-        sealed: &SealedBatch,
-        base_offset: Option<Offset>,
-    ) -> Vec<(RejectedBatch, bool)> {
+    pub(super) fn on_batch_written(&mut self, sealed: &SealedBatch, base_offset: Option<Offset>) -> Vec<SettledBatch> {
         self.accepted_bytes = self.accepted_bytes.max(sealed.bytes.len());
         if !sealed.has_sequence() {
             return Vec::new();
@@ -360,17 +376,18 @@ impl PartitionProduceState {
 
         self.is_producer_known |= sealed.identity == self.identity;
         self.sequence_gap = self.sequence_gap.filter(|gap| *gap > sealed.order);
-        let (previous_order, previous_end) = self.newest_written.unzip();
+        let previous_order = self.newest_written.map(|written| written.order);
+        let previous_end = self.newest_written.and_then(|written| written.end_offset);
         let end_offset = base_offset.map(|offset| offset.saturating_add(sealed.record_count.into()));
-        self.newest_written = self.newest_written.max(Some((sealed.order, end_offset)));
+        self.newest_written = self.newest_written.max(Some(WrittenBatchPosition { order: sealed.order, end_offset }));
 
         let rejected_records: i64 = self.out_of_sequence.iter().map(|(older, _)| i64::from(older.record_count)).sum();
         let rejected_records_fit =
-            previous_end.flatten().zip(base_offset).is_none_or(|(end, base)| base - end >= rejected_records);
+            previous_end.zip(base_offset).is_none_or(|(end, base)| base - end >= rejected_records);
         let mut outcomes = Vec::with_capacity(self.out_of_sequence.len());
         for (older, error) in self.out_of_sequence.drain(..) {
             let is_written = older.may_be_written && rejected_records_fit && Some(older.order) > previous_order;
-            outcomes.push(((older, error), is_written));
+            outcomes.push(SettledBatch { batch: older, error, is_written });
         }
         outcomes
     }
@@ -411,7 +428,7 @@ impl PartitionProduceState {
         self.sequence_gap = None;
         self.removed_records = None;
 
-        let newest_written_order = self.newest_written.map(|(order, _)| order);
+        let newest_written_order = self.newest_written.map(|written| written.order);
         let must_fail =
             |(sealed, _): &RejectedBatch| sealed.may_be_written || Some(sealed.order) < newest_written_order;
         let (failed, unwritten): (Vec<_>, Vec<_>) =
@@ -458,13 +475,13 @@ impl PartitionProduceState {
     /// Records that this batch will not be resent with its sequence numbers, because it contains invalid records.
     pub(super) fn note_removed_records(&mut self, sealed: &SealedBatch, error: ClientError) {
         if sealed.has_sequence() && self.removal_error_before(sealed).is_none() {
-            self.removed_records = Some((sealed.order, error));
+            self.removed_records = Some(RecordRemoval { order: sealed.order, error });
         }
     }
 
     /// Returns the reason for a hole in the sequence at or before this batch.
     pub(super) fn removal_error_before(&self, sealed: &SealedBatch) -> Option<&ClientError> {
-        let (order, error) = self.removed_records.as_ref()?;
+        let RecordRemoval { order, error } = self.removed_records.as_ref()?;
         (*order <= sealed.order).then_some(error)
     }
 
@@ -506,7 +523,7 @@ impl SealedBatch {
         let body = batch.body(i32::MAX as usize)?;
         for (index, record) in (0..).zip(body.iter()) {
             let record = record?;
-            let (part, _) = split_point.locate(index);
+            let part = split_point.locate(index).part;
             builders[part].append(record.timestamp, record.key, record.value, record.headers);
         }
 

@@ -22,8 +22,8 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_record::{BatchOptions, Codec};
 
 use super::super::delivery::{BatchDeliveryOutcome, BatchRecordErrors, BatchSplitPoint};
-use super::partition::SealedBatch;
-use super::{CompletedBatch, InFlightBatch, ProduceBatchScheduler};
+use super::partition::{SealedBatch, SettledBatch};
+use super::{CompletedBatch, InFlightBatch, PartitionStatusChange, ProduceBatchScheduler, SplitBatch};
 use crate::{ClientError, Result};
 
 impl ProduceBatchScheduler {
@@ -200,7 +200,9 @@ impl ProduceBatchScheduler {
         base_offset: Option<i64>,
         append_time: Option<Timestamp>,
     ) {
-        for ((older, error), is_written) in self.partitions[slot].on_batch_written(&sealed, base_offset) {
+        for SettledBatch { batch: older, error, is_written } in
+            self.partitions[slot].on_batch_written(&sealed, base_offset)
+        {
             if is_written {
                 self.results.on_batch_written(older, None, None);
             } else {
@@ -210,7 +212,7 @@ impl ProduceBatchScheduler {
 
         let partition = &mut self.partitions[slot];
         if partition.last_error.take().is_some() {
-            self.results.status_changes.push((partition.name(), None));
+            self.results.status_changes.push(PartitionStatusChange { partition_name: partition.name(), error: None });
         }
         self.results.on_batch_written(sealed, base_offset, append_time);
     }
@@ -231,7 +233,7 @@ impl ProduceBatchScheduler {
         match sealed.split(split_point, options) {
             Ok(parts) => {
                 let deliveries = parts.iter().map(|part| part.delivery.clone()).collect();
-                self.results.split.push((sealed.delivery, deliveries));
+                self.results.split.push(SplitBatch { whole: sealed.delivery, parts: deliveries });
                 Some(parts)
             }
             Err(cause) => {
@@ -273,7 +275,8 @@ impl ProduceBatchScheduler {
 
         tracing::debug!(%error, attempts = sealed.attempts, "a batch was not written");
         if error.code().is_some() {
-            self.results.status_changes.push((partition.name(), Some(error.clone())));
+            let change = PartitionStatusChange { partition_name: partition.name(), error: Some(error.clone()) };
+            self.results.status_changes.push(change);
         }
         partition.last_error = Some(error.clone());
 
@@ -302,7 +305,8 @@ impl ProduceBatchScheduler {
     /// Fails a batch that was set aside and cannot be renumbered.
     pub(super) fn fail_out_of_sequence(&mut self, sealed: SealedBatch, error: ClientError) {
         let error = if sealed.may_be_written { with_unknown_outcome(&error) } else { error };
-        self.results.fail(sealed.delivery, sealed.reserved_bytes, error, true);
+        let was_sent = true;
+        self.results.fail(sealed.delivery, sealed.reserved_bytes, error, was_sent);
     }
 }
 

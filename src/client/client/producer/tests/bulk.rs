@@ -39,7 +39,7 @@ async fn finish(clock: &ManualClock, mut bulk: BulkProducer<'_>) -> BulkSendRepo
 }
 
 fn failed(report: &BulkSendReport) -> Vec<String> {
-    report.failed.iter().map(|(number, _)| number.to_string()).collect()
+    report.failed.iter().map(|failed| failed.number.to_string()).collect()
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn written_rows_are_counted_and_failed_rows_are_listed() {
     assert_eq!(report.written[&0], whole);
     let lost = failed(&report);
     assert!(!lost.is_empty() && lost.len() < 30, "{lost:?}");
-    assert_eq!(report.failed[0].1.code(), Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
+    assert_eq!(report.failed[0].error.code(), Some(ErrorCode::TOPIC_AUTHORIZATION_FAILED));
     let left: Vec<String> = numbers(100).into_iter().skip(1).step_by(2).filter(|n| !lost.contains(n)).collect();
     assert_eq!(log.values[&1], left);
     let count = left.len() as u64;
@@ -89,7 +89,7 @@ async fn each_record_of_a_split_batch_has_its_own_result() {
     send_all(&clock, &mut bulk, &numbers(60), 1).await;
     let report = finish(&clock, bulk).await;
     assert_eq!(failed(&report), ["13"]);
-    assert_eq!(report.failed[0].1.code(), Some(ErrorCode::MESSAGE_TOO_LARGE));
+    assert_eq!(report.failed[0].error.code(), Some(ErrorCode::MESSAGE_TOO_LARGE));
     assert_eq!(report.written[&0], PartitionWriteSummary { count: 59, first_offset: Some(0), last_offset: Some(58) });
     assert_eq!(log.lock().values[&0].len(), 59);
 }
@@ -127,7 +127,7 @@ async fn an_invalid_record_does_not_stop_the_others() {
     assert!(bulk.send(1, &record("fine", 0), NOW).unwrap());
     assert!(bulk.send(2, &ProducerRecord { timestamp: Some(-5), ..record("too old", 0) }, NOW).unwrap());
     let report = finish(&clock, bulk).await;
-    let failed: Vec<_> = report.failed.iter().map(|(number, error)| (*number, error.to_string())).collect();
+    let failed: Vec<_> = report.failed.iter().map(|failed| (failed.number, failed.error.to_string())).collect();
     assert!(failed[0].1.contains("max.request.size allows 1000"), "{failed:?}");
     assert_eq!(failed[1], (2, "timestamp is -5: it must be at least 0, milliseconds since 1970".to_owned()));
     assert_eq!((log.lock().values[&0].clone(), failed.len()), (vec!["fine".to_owned()], 2));

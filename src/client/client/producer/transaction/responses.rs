@@ -19,8 +19,8 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::requests::uses_transaction_v2;
 use super::{
-    CONCURRENT_OFFSETS_BACKOFF, CONCURRENT_TXN_BACKOFF, InFlightTxnRequest, ProducerIdAndEpoch, TransactionPhase,
-    TxnResponse, TxnStateMachine,
+    CONCURRENT_OFFSETS_BACKOFF, CONCURRENT_TXN_BACKOFF, InFlightTxnRequest, ProducerIdAndEpoch, SentTxnRequest,
+    TransactionPhase, TxnResponse, TxnStateMachine,
 };
 use crate::{ClientError, Result};
 
@@ -31,7 +31,7 @@ const OLD_EPOCH: [ErrorCode; 3] =
 impl TxnStateMachine {
     /// Handles the response to the request from [`TxnStateMachine::next_request`], or the request's failure.
     pub(crate) fn on_response(&mut self, now: Duration, result: Result<TxnResponse>) {
-        let Some((txn_request, sent_at)) = self.in_flight.take() else { return };
+        let Some(SentTxnRequest { request: txn_request, sent_at }) = self.in_flight.take() else { return };
         let has_response = result.is_ok();
         let result = result.and_then(|response| match response.error() {
             ErrorCode::NONE => Ok(response),

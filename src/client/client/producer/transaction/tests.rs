@@ -58,7 +58,7 @@ impl Program {
     }
 
     fn refuse(&mut self, code: ErrorCode) {
-        let response = match self.transaction.in_flight.as_ref().unwrap().0 {
+        let response = match self.transaction.in_flight.as_ref().unwrap().request {
             InFlightTxnRequest::Features => {
                 TxnResponse::Features(ApiVersionsResponse { error_code: code, ..Default::default() })
             }

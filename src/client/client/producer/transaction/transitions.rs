@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::requests::{TxnRequestFactory, VersionedTxnRequest};
 use super::{
     CurrentTransaction, InFlightTxnRequest, PendingTxnOffsetCommit, PendingTxnOperation, ProducerIdAndEpoch,
-    TransactionPhase, TxnStateMachine,
+    SentTxnRequest, TransactionPhase, TxnStateMachine,
 };
 use crate::ClientError;
 
@@ -33,7 +33,7 @@ impl TxnStateMachine {
             InFlightTxnRequest::End { committed } => factory.end(*committed),
         };
 
-        self.in_flight = Some((txn_request, now));
+        self.in_flight = Some(SentTxnRequest { request: txn_request, sent_at: now });
         Some(call)
     }
 

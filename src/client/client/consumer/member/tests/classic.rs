@@ -183,7 +183,8 @@ fn sticky_member_reports_revoked_partitions_when_rejoining() {
     member.poll();
     let (_, request) = member.join();
     let read = read_subscription(PartitionAssignor::Sticky, "m", None, request.protocols[0].metadata.clone()).unwrap();
-    assert_eq!((read.owned, read.previous_assignment), (vec![], (names("t", &[1]), 1)));
+    let previous = read.previous_assignment;
+    assert_eq!((read.owned, previous.partitions, previous.generation), (vec![], names("t", &[1]), 1));
 }
 
 #[test]
