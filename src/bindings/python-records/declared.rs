@@ -76,7 +76,7 @@ impl<'a, 'py> Encoding<'a, 'py> {
     ) -> PyResult<()> {
         let matches = |declared: &DeclaredSchema| {
             let written =
-                objects::write(declared, value, TypeCoercion::Exact, &mut Vec::new(), &mut FieldWarnings::new());
+                objects::write(declared, value, TypeCoercion::Lossless, &mut Vec::new(), &mut FieldWarnings::new());
             written.is_ok_and(|result| result.is_ok())
         };
         let matches_as = |format| {
@@ -306,7 +306,7 @@ fn write_object(declared: &DeclaredSchema, value: &Bound<'_, PyAny>, what: &str)
     out.extend_from_slice(declared.prefix());
     let mismatch = |problem| PyValueError::new_err(format!("the {what} does not match its schema: {problem}"));
     let mut warnings = FieldWarnings::new();
-    let written = objects::write(declared, value, TypeCoercion::Exact, &mut out, &mut warnings)?;
+    let written = objects::write(declared, value, TypeCoercion::Lossless, &mut out, &mut warnings)?;
     if written.is_ok() && !warnings.is_empty() {
         source::warn(value.py(), &Vec::from_iter(warnings.into_values()))?;
     }

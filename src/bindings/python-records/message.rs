@@ -517,7 +517,7 @@ impl Message {
             EncodedPart::Null => Ok(None),
             EncodedPart::Plain(schema, data) => schema.record_name(data),
             EncodedPart::Registered(schema, framed) if matches!(*schema, ParsedSchema::Protobuf(_)) => {
-                framed.message().and_then(|(indexes, data)| schema.record_name(indexes, data))
+                framed.message().and_then(|payload| schema.record_name(payload.indexes, payload.data))
             }
             EncodedPart::Registered(schema, framed) => schema.record_name(&[], framed.data),
         };

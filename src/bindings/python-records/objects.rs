@@ -201,7 +201,7 @@ impl Object<'_, '_> {
             let part = |name| since_epoch.getattr(name)?.extract::<i64>().map(i128::from);
             let seconds = part(intern!(py, "days"))? * 86_400 + part(intern!(py, "seconds"))?;
             let micros = seconds * 1_000_000 + part(intern!(py, "microseconds"))?;
-            return Ok(visit_datum(Datum::Timestamp(micros * 1_000, has_zone)));
+            return Ok(visit_datum(Datum::Timestamp { nanos: micros * 1_000, has_zone }));
         }
 
         let (form, name, simple): (Bound<'_, PyString>, Bound<'_, PyString>, Bound<'_, PyAny>) =
@@ -219,7 +219,7 @@ impl Object<'_, '_> {
             "integer" => visit_datum(Datum::Int(simple.extract()?)),
             "digits" => visit_datum(Datum::Digits(name)),
             // For a timestamp, `name` is empty if there is no time zone.
-            "timestamp" => visit_datum(Datum::Timestamp(simple.extract()?, !name.is_empty())),
+            "timestamp" => visit_datum(Datum::Timestamp { nanos: simple.extract()?, has_zone: !name.is_empty() }),
             "date" => visit_datum(Datum::Date(simple.extract()?)),
             "time" => visit_datum(Datum::Time(simple.extract()?)),
             "duration" => visit_datum(Datum::Duration(simple.extract()?)),

@@ -281,7 +281,7 @@ impl Table {
                 Python::attach(|py| {
                     let rows = rows.into_bound(py);
                     if let Some(latest) = latest
-                        && let Some(read) = encode_object_rows(&rows, &spec, &latest, TypeCoercion::SchemaOrigin)?
+                        && let Some(read) = encode_object_rows(&rows, &spec, &latest, TypeCoercion::AsInferred)?
                     {
                         schemas[1] = Schema::Declared(latest);
                         return Ok(read);
@@ -383,7 +383,7 @@ fn rows_for_schema(
             }
             // Unlike with plain JSON, each object in a column keeps its own type.
             (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-            let read = if is_list { encode_object_rows(data, spec, declared, TypeCoercion::Exact)? } else { None };
+            let read = if is_list { encode_object_rows(data, spec, declared, TypeCoercion::Lossless)? } else { None };
             read.map(Rows::Read)
         }
         Schema::OfTopic(kind)
@@ -550,7 +550,7 @@ fn encode_object_rows(
 
     let other_field_columns = Vec::from_iter(other_fields_spec.options.used());
     let dropped_columns = Vec::from_iter(mapping.used());
-    let is_declared = coercion == TypeCoercion::Exact;
+    let is_declared = coercion == TypeCoercion::Lossless;
     let retained_columns = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
     let is_single_column = matches!(mapping.value, KeyOrValueColumnMapping::Column(_));
     // Separate each row's value from the cells for the other record fields. The value omits `dropped_columns`, except

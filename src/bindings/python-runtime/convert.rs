@@ -378,10 +378,9 @@ fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyE
 /// Returns `number` unchanged, but warns if it looks like a timestamp in a unit other than milliseconds.
 #[inline]
 pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
-    // The second element is the number of units per second: 1 for seconds, and 1,000 for milliseconds.
-    match likely_unit(number) {
-        None | Some((_, 1_000)) => {}
-        Some((_, 1)) => warn(
+    match likely_unit(number).map(|unit| unit.per_second) {
+        None | Some(1_000) => {}
+        Some(1) => warn(
             py,
             c"a 10-digit timestamp is read as milliseconds and falls in 1970: multiply seconds by 1000, or pass a \
                  datetime",

@@ -17,7 +17,7 @@ use pyo3::exceptions::{PyImportError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use strandline_codecs::alone::distant_time;
-use strandline_columns::types::{field_of, pair_of, per_second};
+use strandline_columns::types::{field_of, map_types, per_second};
 use strandline_json::Type;
 
 /// The Python date ordinal of 1970-01-01, which is day 0 in Arrow.
@@ -165,7 +165,7 @@ pub fn json<'py>(py: Python<'py>, data: &[u8], kind: &DataType) -> PyResult<Boun
         } else if let Ok(fields) = value.cast::<PyDict>() {
             for (name, field) in fields {
                 let named = name.extract::<String>().map_or(&DataType::Null, |name| field_of(kind, &name));
-                let kind = pair_of(kind).map_or(named, |(_, value)| value);
+                let kind = map_types(kind).map_or(named, |map| map.value);
                 pending.push((value.clone(), name, field, kind));
             }
         } else if value.is_instance(&decimal)? && !matches!(kind, DataType::Decimal128(..)) {

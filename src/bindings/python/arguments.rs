@@ -92,6 +92,6 @@ impl Convert {
     /// Return the unit in which a number since 1970 looks like a time, and how many of it a second has.
     #[staticmethod]
     fn likely_unit(number: i128) -> Option<(&'static str, i64)> {
-        convert::likely_unit(number.try_into().ok()?)
+        convert::likely_unit(number.try_into().ok()?).map(|unit| (unit.name, unit.per_second))
     }
 }

@@ -9,7 +9,7 @@ use arrow_array::{ArrayRef, BinaryArray, BooleanArray, ListArray};
 use arrow_schema::{DataType, Fields, Schema, TimeUnit};
 use arrow_select::filter::filter;
 use strandline_registry::ParsedSchema;
-use strandline_registry::framing::{self, FramedPayload, SchemaKey};
+use strandline_registry::framing::{self, FramedPayload, ProtobufPayload, SchemaKey};
 
 use crate::Error;
 use crate::ValueMismatch;
@@ -31,9 +31,9 @@ use strandline_columns::types::{MAX_DIGITS, per_second, widened, wider, with_chi
 /// # Errors
 /// Returns the reason the value cannot be decoded.
 pub fn single(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Option<ArrayRef>, ValueMismatch> {
-    let (indexes, data) = match schema {
+    let ProtobufPayload { indexes, data } = match schema {
         ParsedSchema::Protobuf(_) => framed.message().map_err(|reason| ValueMismatch(reason.to_owned()))?,
-        ParsedSchema::Avro(_) => (&[][..], framed.data),
+        ParsedSchema::Avro(_) => ProtobufPayload { indexes: &[], data: framed.data },
         ParsedSchema::Json(_) => return Ok(None),
     };
     Ok(single_message(schema, indexes, data)?)
@@ -85,7 +85,9 @@ pub fn json_type(schema: &ParsedSchema) -> DataType {
 pub fn distant_time(kind: &DataType, number: i64) -> Option<String> {
     let (logical, per_day) = match kind {
         DataType::Date32 => (Logical::Date, 1),
-        DataType::Timestamp(unit, zone) => (Logical::Timestamp(*unit, zone.is_some()), 86_400 * per_second(*unit)),
+        DataType::Timestamp(unit, zone) => {
+            (Logical::Timestamp { unit: *unit, is_utc: zone.is_some() }, 86_400 * per_second(*unit))
+        }
         _ => return None,
     };
     let is_near = (-719_162..=2_932_896).contains(&number.div_euclid(per_day));
@@ -147,7 +149,7 @@ pub fn by_schema<'a>(
         let mut by_message: BTreeMap<&[u8], Vec<(u32, FramedPayload<'a>)>> = BTreeMap::new();
         for (row, framed) in rows {
             let indexes = match *schema {
-                ParsedSchema::Protobuf(_) => framed.message().map(|message| message.0),
+                ParsedSchema::Protobuf(_) => framed.message().map(|message| message.indexes),
                 _ => Ok(&[][..]),
             };
             match indexes {

@@ -13,7 +13,7 @@ use arrow_select::concat::concat;
 use strandline_record::Headers;
 use strandline_registry::ParsedSchema;
 use strandline_registry::client::{RegisteredSchema, RegistryError};
-use strandline_registry::framing::{self, FramedPayload, SchemaKey};
+use strandline_registry::framing::{self, FramedPayload, ProtobufPayload, SchemaKey};
 
 use crate::catalog::{ColumnForm, ValueSchemas};
 use crate::cells::Cells;
@@ -50,6 +50,13 @@ pub struct DecodedColumns {
     pub(crate) overflows: HashSet<Path>,
 }
 
+/// Identifies the schema, and for Protobuf the message, that a plan decodes.
+#[derive(PartialEq, Eq, Hash)]
+struct PlanKey {
+    schema: SchemaKey,
+    message_indexes: Vec<u8>,
+}
+
 /// Builds columns from the values of a record batch.
 pub struct SchemaBuilder {
     schemas: Arc<ValueSchemas>,
@@ -57,7 +64,7 @@ pub struct SchemaBuilder {
     origin: SchemaOrigin,
     /// The schemas seen so far, compiled for the requested columns.
     plans: Vec<Plan>,
-    by_key: HashMap<(SchemaKey, Vec<u8>), usize>,
+    by_key: HashMap<PlanKey, usize>,
     last_plan_index: Option<usize>,
     part: Part,
     /// The finished columns of earlier parts. A new part starts when the values switch between JSON and a binary
@@ -99,6 +106,12 @@ struct Plan {
     /// The fields without a column.
     omitted_fields: Vec<String>,
     rows: u64,
+}
+
+/// A value's payload, and the plan that decodes it.
+struct PlannedValue<'a> {
+    plan_index: usize,
+    data: &'a [u8],
 }
 
 impl SchemaBuilder {
@@ -202,15 +215,15 @@ impl SchemaBuilder {
             }
             Err(reason) => return Err(format!("{reason}. {PLAIN_ADVICE}")),
         };
-        let (index, data) = match self.reuse_last_plan(key, framed)? {
+        let PlannedValue { plan_index: index, data } = match self.reuse_last_plan(key, framed)? {
             Some(known) => known,
             None => {
                 let schema = self.schema(&key)?;
-                let (indexes, data) = match *schema.parsed {
+                let ProtobufPayload { indexes, data } = match *schema.parsed {
                     ParsedSchema::Protobuf(_) => framed.message()?,
-                    _ => (&[][..], framed.data),
+                    _ => ProtobufPayload { indexes: &[], data: framed.data },
                 };
-                (self.find_or_compile_plan(key, indexes, schema), data)
+                PlannedValue { plan_index: self.find_or_compile_plan(key, indexes, schema), data }
             }
         };
         self.last_plan_index = Some(index);
@@ -264,17 +277,17 @@ impl SchemaBuilder {
         &self,
         key: SchemaKey,
         framed: FramedPayload<'a>,
-    ) -> Result<Option<(usize, &'a [u8])>, &'static str> {
+    ) -> Result<Option<PlannedValue<'a>>, &'static str> {
         let Some((last, plan)) =
             self.last_plan_index.map(|last| (last, &self.plans[last])).filter(|(_, plan)| plan.key == key)
         else {
             return Ok(None);
         };
         if !matches!(*plan.schema, ParsedSchema::Protobuf(_)) {
-            return Ok(Some((last, framed.data)));
+            return Ok(Some(PlannedValue { plan_index: last, data: framed.data }));
         }
-        let (indexes, data) = framed.message()?;
-        Ok((indexes == plan.message_indexes).then_some((last, data)))
+        let ProtobufPayload { indexes, data } = framed.message()?;
+        Ok((indexes == plan.message_indexes).then_some(PlannedValue { plan_index: last, data }))
     }
 
     /// Adds a JSON object, or a row of nulls for `None`. `plan` is the index of the object's registry schema, if any.
@@ -320,7 +333,7 @@ impl SchemaBuilder {
     /// Returns the index of the decoding plan for a schema and its Protobuf message `indexes`, compiling it on first
     /// use.
     fn find_or_compile_plan(&mut self, key: SchemaKey, indexes: &[u8], schema: RegisteredSchema) -> usize {
-        if let Some(index) = self.by_key.get(&(key, indexes.to_vec())) {
+        if let Some(index) = self.by_key.get(&PlanKey { schema: key, message_indexes: indexes.to_vec() }) {
             return *index;
         }
 
@@ -364,7 +377,7 @@ impl SchemaBuilder {
             rows: 0,
         });
         let index = self.plans.len() - 1;
-        self.by_key.insert((key, indexes.to_vec()), index);
+        self.by_key.insert(PlanKey { schema: key, message_indexes: indexes.to_vec() }, index);
         index
     }
 

@@ -84,6 +84,15 @@ impl PartialEq for ValueSchemas {
 
 impl Eq for ValueSchemas {}
 
+/// A record's key or value.
+#[derive(Debug, Clone, Copy)]
+pub struct RecordPayload<'a> {
+    /// The raw bytes.
+    pub data: &'a [u8],
+    /// The header that may contain the schema ID.
+    pub id_header: Option<&'a [u8]>,
+}
+
 impl ValueSchemas {
     /// Creates a resolver that queries a registry, running the requests on `runtime`.
     pub fn new(client: Arc<RegistryClient>, runtime: Handle, form: ColumnForm) -> Arc<ValueSchemas> {
@@ -195,10 +204,7 @@ impl ValueSchemas {
                 let subject = self.subject().to_owned();
                 blocking(runtime, async move { client.schema_of(&wanted, &subject).await })
             }
-            Catalog::Topic(image) => image
-                .schema_of(key, self.subject())
-                .map(|(id, parsed)| RegisteredSchema { id, parsed })
-                .map_err(refused),
+            Catalog::Topic(image) => image.schema_of(key, self.subject()).map_err(refused),
             Catalog::Nowhere | Catalog::Plain(_) | Catalog::Connect => Err(RegistryError::Schema(format!(
                 "the values reference registered schemas, such as {key}: specify their registry with connect(..., \
                  schema_registry=...)"
@@ -222,10 +228,7 @@ impl ValueSchemas {
                     latest => latest,
                 }
             }
-            Catalog::Topic(image) => {
-                let latest = image.latest(subject).and_then(Result::ok);
-                Ok(latest.map(|(id, parsed)| RegisteredSchema { id, parsed }))
-            }
+            Catalog::Topic(image) => Ok(image.latest(subject).and_then(Result::ok)),
             Catalog::Nowhere | Catalog::Plain(_) | Catalog::Connect => Ok(None),
         }
     }
@@ -272,8 +275,8 @@ impl ValueSchemas {
         let mut keys = BTreeSet::new();
         let mut last = None;
         for record in records {
-            let Some((data, header)) = self.data(&record) else { continue };
-            let Ok((key, _)) = framing::split(data, header) else { continue };
+            let Some(payload) = self.payload(&record) else { continue };
+            let Ok((key, _)) = framing::split(payload.data, payload.id_header) else { continue };
             if last.replace(key) != Some(key) {
                 keys.insert(key);
             }
@@ -310,10 +313,10 @@ impl ValueSchemas {
         })
     }
 
-    /// Returns a record's key or value, and the header that may contain its schema ID.
-    pub fn data<'a>(&self, record: &RecordView<'a>) -> Option<(&'a [u8], Option<&'a [u8]>)> {
+    /// Returns the record's key or value, whichever these schemas describe, or `None` if it is null.
+    pub fn payload<'a>(&self, record: &RecordView<'a>) -> Option<RecordPayload<'a>> {
         let data = if self.form == ColumnForm::Key { record.key } else { record.value };
-        Some((data?, framing::id_header(record.headers, self.form.header())))
+        Some(RecordPayload { data: data?, id_header: framing::id_header(record.headers, self.form.header()) })
     }
 
     /// Counts a successful download, or caches a schema error so that the lookup is not repeated. Returns `found`.

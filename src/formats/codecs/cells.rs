@@ -15,7 +15,7 @@ use arrow_buffer::{BooleanBufferBuilder, Buffer, NullBuffer, NullBufferBuilder, 
 use arrow_data::ArrayData;
 use arrow_schema::{ArrowError, DataType, Fields};
 
-use strandline_columns::types::{Path, pair_of};
+use strandline_columns::types::{Path, map_types};
 use strandline_columns::{byte_array_as, map_array};
 
 use crate::budget::Budget;
@@ -132,8 +132,8 @@ impl Cells {
             DataType::FixedSizeBinary(width) => Store::Fixed(usize::try_from(*width).unwrap_or(0), Vec::new()),
             DataType::Dictionary(..) => Store::Symbols(Vec::new(), Symbols::default()),
             DataType::List(item) => Store::List(Vec::new(), Box::new(Cells::new(item.data_type()))),
-            DataType::Map(..) => pair_of(kind).map_or(Store::Null, |(key, value)| {
-                Store::Map(Vec::new(), Box::new(Cells::new(key)), Box::new(Cells::new(value)))
+            DataType::Map(..) => map_types(kind).map_or(Store::Null, |map| {
+                Store::Map(Vec::new(), Box::new(Cells::new(map.key)), Box::new(Cells::new(map.value)))
             }),
             DataType::Struct(fields) => {
                 Store::Struct(fields.iter().map(|field| Cells::new(field.data_type())).collect())

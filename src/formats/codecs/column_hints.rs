@@ -12,7 +12,7 @@ use arrow_array::{Array, ArrayRef};
 use arrow_schema::{DataType, Field, TimeUnit, UnionFields};
 use strandline_columns::encoder::is_uuid;
 use strandline_columns::join::joined;
-use strandline_columns::types::{children, flat, item_of, pair_of, retyped, with_children};
+use strandline_columns::types::{MapTypes, children, flat, item_of, map_types, retyped, with_children};
 use strandline_registry::SchemaType;
 
 use crate::write_cells::{is_nan, is_null};
@@ -210,8 +210,8 @@ pub fn declaration(columns: &[Field], format: SchemaType) -> String {
                 (kind.to_string().to_lowercase(), String::new())
             }
             kind if kind.is_binary() => ("binary".to_owned(), String::new()),
-            kind => match pair_of(kind) {
-                Some((key, value)) => (
+            kind => match map_types(kind) {
+                Some(MapTypes { key, value }) => (
                     "map_".to_owned(),
                     format!("{}, {}", pyarrow_expression(key, is_protobuf), pyarrow_expression(value, is_protobuf)),
                 ),

@@ -99,7 +99,7 @@ impl<'a> Sample<'a> {
                 let Some((Some(schema), messages)) = self.seen_schemas.get_mut(&key) else { return Ok(()) };
 
                 let indexes = match **schema {
-                    ParsedSchema::Protobuf(_) => framed.message().map(|(indexes, _)| indexes).unwrap_or_default(),
+                    ParsedSchema::Protobuf(_) => framed.message().map(|payload| payload.indexes).unwrap_or_default(),
                     _ => &[],
                 };
                 if !messages.contains_key(indexes) {
@@ -284,9 +284,9 @@ impl Sample<'_> {
         }
 
         let inferred = self.objects.finish(rows, &declared.clone().unwrap_or_default());
-        let (observed, untyped) = inferred.map_err(|error| Error::Invalid(error.0))?;
-        self.marks.untyped = untyped;
-        let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.fields)) {
+        let observed = inferred.map_err(|error| Error::Invalid(error.0))?;
+        self.marks.untyped = observed.untyped_fields;
+        let fields = match declared.map(|declared| json_schema::with_observed(&declared, &observed.schema.fields)) {
             Some(row) if form == ColumnForm::Debezium => debezium::with_metadata_columns(&row),
             fields => fields.unwrap_or_default(),
         };

@@ -2,7 +2,7 @@
 
 use strandline_registry::ParsedSchema;
 use strandline_registry::avro::Kind;
-use strandline_registry::framing::{self, FramedPayload};
+use strandline_registry::framing::{self, FramedPayload, ProtobufPayload};
 
 use crate::decoded::NO_MESSAGE;
 use crate::{avro, protobuf, texts};
@@ -22,7 +22,7 @@ pub fn json_text(schema: &ParsedSchema, framed: FramedPayload<'_>) -> Result<Str
             _ => avro::Input::new(schema, framed.data).json(schema.root(), &mut out, 1)?,
         },
         ParsedSchema::Protobuf(schema) => {
-            let (indexes, data) = framed.message()?;
+            let ProtobufPayload { indexes, data } = framed.message()?;
             let (name, _) = schema.message_at(&framing::path(indexes)).ok_or(NO_MESSAGE)?;
             protobuf::Input::new(schema, data).json(&name, data, &mut out, 0)?;
         }

@@ -12,8 +12,10 @@ use strandline_columns::types::MAX_DIGITS;
 pub(crate) enum Logical {
     Date,
     Time(TimeUnit),
-    /// The flag is true for a UTC timestamp and false for a naive one.
-    Timestamp(TimeUnit, bool),
+    Timestamp {
+        unit: TimeUnit,
+        is_utc: bool,
+    },
     Decimal {
         precision: i64,
         scale: i64,
@@ -35,12 +37,12 @@ impl Logical {
             Some("date") => Logical::Date,
             Some("time-millis") => Logical::Time(Millisecond),
             Some("time-micros") => Logical::Time(Microsecond),
-            Some("timestamp-millis") => Logical::Timestamp(Millisecond, true),
-            Some("timestamp-micros") => Logical::Timestamp(Microsecond, true),
-            Some("timestamp-nanos") => Logical::Timestamp(Nanosecond, true),
-            Some("local-timestamp-millis") => Logical::Timestamp(Millisecond, false),
-            Some("local-timestamp-micros") => Logical::Timestamp(Microsecond, false),
-            Some("local-timestamp-nanos") => Logical::Timestamp(Nanosecond, false),
+            Some("timestamp-millis") => Logical::Timestamp { unit: Millisecond, is_utc: true },
+            Some("timestamp-micros") => Logical::Timestamp { unit: Microsecond, is_utc: true },
+            Some("timestamp-nanos") => Logical::Timestamp { unit: Nanosecond, is_utc: true },
+            Some("local-timestamp-millis") => Logical::Timestamp { unit: Millisecond, is_utc: false },
+            Some("local-timestamp-micros") => Logical::Timestamp { unit: Microsecond, is_utc: false },
+            Some("local-timestamp-nanos") => Logical::Timestamp { unit: Nanosecond, is_utc: false },
             Some("uuid") => Logical::Uuid,
             Some("decimal") => Logical::Decimal {
                 precision: avro_type.number("precision")?,
@@ -51,7 +53,7 @@ impl Logical {
 
         let fits = match (logical, &avro_type.kind) {
             (Logical::Date | Logical::Time(Millisecond), kind) => matches!(kind, Kind::Int),
-            (Logical::Time(_) | Logical::Timestamp(..), kind) => matches!(kind, Kind::Long),
+            (Logical::Time(_) | Logical::Timestamp { .. }, kind) => matches!(kind, Kind::Long),
             (Logical::Uuid, Kind::Fixed(fixed)) => fixed.size == 16,
             (Logical::Decimal { precision, scale }, Kind::Bytes | Kind::Fixed(_)) => {
                 precision > 0 && scale <= precision
@@ -69,10 +71,10 @@ impl Logical {
             "io.debezium.time.Time" | "org.apache.kafka.connect.data.Time" => Logical::Time(Millisecond),
             "io.debezium.time.MicroTime" => Logical::Time(Microsecond),
             "io.debezium.time.NanoTime" => Logical::Time(Nanosecond),
-            "io.debezium.time.Timestamp" => Logical::Timestamp(Millisecond, false),
-            "io.debezium.time.MicroTimestamp" => Logical::Timestamp(Microsecond, false),
-            "io.debezium.time.NanoTimestamp" => Logical::Timestamp(Nanosecond, false),
-            "org.apache.kafka.connect.data.Timestamp" => Logical::Timestamp(Millisecond, true),
+            "io.debezium.time.Timestamp" => Logical::Timestamp { unit: Millisecond, is_utc: false },
+            "io.debezium.time.MicroTimestamp" => Logical::Timestamp { unit: Microsecond, is_utc: false },
+            "io.debezium.time.NanoTimestamp" => Logical::Timestamp { unit: Nanosecond, is_utc: false },
+            "org.apache.kafka.connect.data.Timestamp" => Logical::Timestamp { unit: Millisecond, is_utc: true },
             _ => return None,
         })
     }
@@ -83,7 +85,7 @@ impl Logical {
             Logical::Date => DataType::Date32,
             Logical::Time(TimeUnit::Millisecond) => DataType::Time32(TimeUnit::Millisecond),
             Logical::Time(unit) => DataType::Time64(unit),
-            Logical::Timestamp(unit, is_utc) => DataType::Timestamp(unit, is_utc.then(|| "UTC".into())),
+            Logical::Timestamp { unit, is_utc } => DataType::Timestamp(unit, is_utc.then(|| "UTC".into())),
             Logical::Decimal { precision, scale } if scale.unsigned_abs() <= u64::from(MAX_DIGITS) => {
                 let digits = precision.saturating_sub(scale.min(0)).clamp(scale.max(1), MAX_DIGITS.into());
                 DataType::Decimal128(digits as u8, scale.max(0) as i8)
@@ -100,7 +102,7 @@ impl Logical {
                 Ok(moment.split('T').next().unwrap_or_default().to_owned())
             }
             Logical::Time(unit) => Ok(time_of_day(nanos(number, unit))),
-            Logical::Timestamp(unit, is_utc) => Ok(moment(nanos(number, unit))? + if is_utc { "Z" } else { "" }),
+            Logical::Timestamp { unit, is_utc } => Ok(moment(nanos(number, unit))? + if is_utc { "Z" } else { "" }),
             Logical::Decimal { .. } | Logical::Uuid => Ok(number.to_string()),
         }
     }

@@ -24,11 +24,17 @@ const HASH_LOOKUP_THRESHOLD: usize = 16;
 /// The maximum number of fields in an object's cached field order.
 const MAX_EXPECTED: usize = 4096;
 
+/// A type mismatch, and where it is in the JSON text.
+pub(crate) struct LocatedMismatch {
+    /// The byte position just after the offending value.
+    pub(crate) end_position: usize,
+    pub(crate) mismatch: TypeMismatch,
+}
+
 /// Diagnostics collected while decoding the current value.
 #[derive(Default)]
 pub(crate) struct Notes {
-    /// Type mismatches, each with the byte position just after the offending value.
-    pub(crate) mismatches: Vec<(usize, TypeMismatch)>,
+    pub(crate) mismatches: Vec<LocatedMismatch>,
     pub(crate) omitted_fields: Vec<String>,
     /// Whether a string column has accepted a non-string value.
     pub(crate) has_other_as_text: bool,
@@ -93,6 +99,12 @@ struct Target {
     alias_rank: u32,
 }
 
+/// The value of a column whose field is missing from an object.
+struct ColumnDefault {
+    column_index: usize,
+    json: String,
+}
+
 /// The column builders for the fields of a JSON object.
 pub(crate) struct Object {
     columns: Vec<Column>,
@@ -109,8 +121,7 @@ pub(crate) struct Object {
     reports_unknown_fields: bool,
     /// The indexes of the non-nullable columns.
     required: Vec<usize>,
-    /// The index of each column that has a default, with the default as JSON.
-    defaults: Vec<(usize, String)>,
+    defaults: Vec<ColumnDefault>,
 }
 
 impl Column {
@@ -310,7 +321,8 @@ impl Column {
         let field = self.path.clone();
         let value = shown(value);
         let problem = format!("which is not {problem}");
-        notes.mismatches.push((json.position(), TypeMismatch { field, value, problem, is_unreadable }));
+        let mismatch = TypeMismatch { field, value, problem, is_unreadable };
+        notes.mismatches.push(LocatedMismatch { end_position: json.position(), mismatch });
 
         self.truncate(self.rows);
         self.null(notes)
@@ -396,7 +408,9 @@ impl Object {
     pub(crate) fn new(fields: &Fields, prefix: &str, rules: Rules, reports_unknown_fields: bool) -> Object {
         let columns = fields.iter().map(|field| Column::new(field, &format!("{prefix}{}", field.name()), rules));
         let has_aliases = fields.iter().any(|field| model::names(field).is_some());
-        let default = |(index, field): (usize, &FieldRef)| Some((index, model::default_json(field)?.to_owned()));
+        let default = |(column_index, field): (usize, &FieldRef)| {
+            Some(ColumnDefault { column_index, json: model::default_json(field)?.to_owned() })
+        };
         Object {
             columns: columns.collect(),
             by_name: if has_aliases || fields.len() >= HASH_LOOKUP_THRESHOLD {
@@ -457,8 +471,8 @@ impl Object {
         }
 
         if filled_count < self.columns.len() {
-            for (index, default) in &self.defaults {
-                let column = &mut self.columns[*index];
+            for ColumnDefault { column_index, json: default } in &self.defaults {
+                let column = &mut self.columns[*column_index];
                 // A default that does not match its column's type becomes null, and is not reported as an error in the
                 // record.
                 if column.rows == row
@@ -564,7 +578,7 @@ fn discard_duplicate(column: &mut Column, row: usize, start: usize, notes: &mut 
     column.truncate(row);
     let is_own =
         |field: &str| field.strip_prefix(&column.path).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'));
-    notes.mismatches.retain(|(at, misfit)| *at <= start || !is_own(&misfit.field));
+    notes.mismatches.retain(|located| located.end_position <= start || !is_own(&located.mismatch.field));
 }
 
 /// Returns whether all bytes are ASCII. This is faster than the slice method for the short strings that most fields

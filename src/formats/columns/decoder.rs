@@ -213,11 +213,11 @@ impl JsonBuilder {
         // Only a value's first mismatch carries its bytes, so that memory usage does not grow with value size times
         // mismatch count.
         let mut bytes = value;
-        for (_, misfit) in self.notes.mismatches.drain(..) {
+        for located in self.notes.mismatches.drain(..) {
             self.bad_values.push(BadValue {
                 row,
                 bytes: take(&mut bytes).to_vec(),
-                reason: MismatchReason::Field(misfit),
+                reason: MismatchReason::Field(located.mismatch),
             });
         }
 

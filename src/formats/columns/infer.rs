@@ -92,6 +92,15 @@ struct FieldKind {
     last_object_number: u64,
 }
 
+/// The result of schema inference.
+#[derive(Debug)]
+pub struct InferredSchema {
+    /// The columns. A field that is always null has the null type.
+    pub schema: Schema,
+    /// The fields in which non-string values become strings, because no type is declared for them.
+    pub untyped_fields: HashSet<String>,
+}
+
 impl Inference {
     /// Starts an inference in which the fields in `names` come first in the schema.
     pub fn new<'a>(names: impl Iterator<Item = &'a str>) -> Inference {
@@ -130,13 +139,12 @@ impl Inference {
         }
     }
 
-    /// Returns the inferred schema, and the names of the fields in which non-string values become strings because
-    /// `declared` has no type for them. A field that is always null has the null type. If the values are a sample,
-    /// `rows` is the row count of the whole table.
+    /// Returns the inferred schema. `declared` contains the fields that have a declared type. If the values are a
+    /// sample, `rows` is the row count of the whole table.
     ///
     /// # Errors
     /// Fails if the values have too many distinct top-level fields for a table.
-    pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<(Schema, HashSet<String>), JsonColumnsError> {
+    pub fn finish(mut self, rows: u64, declared: &Fields) -> Result<InferredSchema, JsonColumnsError> {
         if self.root.has_too_many_names() {
             return Err(JsonColumnsError(format!(
                 "the values have more than {MANY_FIELDS} different fields, and each value has only a few of them: \
@@ -158,12 +166,12 @@ impl Inference {
             field.kind.find_maps(self.rows, max_cells);
         }
 
-        let untyped = self.root.with_others_as_text(declared).map(|field| field.name.clone()).collect();
+        let untyped_fields = self.root.with_others_as_text(declared).map(|field| field.name.clone()).collect();
         let fields = self.root.fields.iter().map(|FieldKind { name, kind, .. }| {
             let field = Field::new(name, kind.data_type(), true);
             if kind.has_text_without_strings() { field.with_metadata([(WITHOUT_STRINGS, "")]) } else { field }
         });
-        Ok((Schema::new(fields.collect::<Fields>()), untyped))
+        Ok(InferredSchema { schema: Schema::new(fields.collect::<Fields>()), untyped_fields })
     }
 }
 

@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 use arrow_schema::{DataType, Fields};
 use strandline_json::Type;
 
-use crate::types::{MAX_DIGITS, by_name, list, map, pair_of, retyped};
+use crate::types::{MAX_DIGITS, by_name, list, map, map_types, retyped};
 
 /// Returns the common supertype of two types, or `None` if they conflict. The caller must handle lists, maps and
 /// structs by joining their child types.
@@ -99,14 +99,22 @@ fn join_as_arrow_types(one: Type, other: Type) -> Option<Type> {
 
 /// Returns a column type for values written with two different schemas.
 pub fn joined(one: &DataType, other: &DataType) -> DataType {
-    join_schema_types(one, other, false)
+    join_schema_types(one, other, JoinRules::General)
 }
 
-/// Returns a column type for values of either type, falling back to strings. `is_protobuf` also allows the changes that
-/// are wire-compatible in Protobuf, such as boolean to integer and singular to repeated.
-fn join_schema_types(one: &DataType, other: &DataType, is_protobuf: bool) -> DataType {
+/// The type changes that a join allows.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum JoinRules {
+    General,
+    /// Also the changes that are wire-compatible in Protobuf, such as boolean to integer and singular to repeated.
+    Protobuf,
+}
+
+/// Returns a column type for values of either type, falling back to strings.
+fn join_schema_types(one: &DataType, other: &DataType, rules: JoinRules) -> DataType {
     use DataType::*;
-    let inner = |one: &DataType, other: &DataType| join_schema_types(one, other, is_protobuf);
+    let is_protobuf = rules == JoinRules::Protobuf;
+    let inner = |one: &DataType, other: &DataType| join_schema_types(one, other, rules);
     let is_integer = |kind: &DataType| matches!(kind, Int32 | Int64 | UInt32 | UInt64);
     // If a value does not fit the resolved type, its column is later widened by `wider`.
     let resolve_conflict = |one: &DataType, other: &DataType| match (one, other) {
@@ -117,10 +125,10 @@ fn join_schema_types(one: &DataType, other: &DataType, is_protobuf: bool) -> Dat
         (_, List(item)) if is_protobuf && !matches!(one, Map(..)) => Some(list(inner(item.data_type(), one))),
         _ => None,
     };
-    join(one, other).unwrap_or_else(|| match (one, other, pair_of(one).zip(pair_of(other))) {
+    join(one, other).unwrap_or_else(|| match (one, other, map_types(one).zip(map_types(other))) {
         (List(one), List(other), _) => list(inner(one.data_type(), other.data_type())),
         (Struct(one), Struct(other), _) => Struct(merge_fields(one, other, inner)),
-        (.., Some((one, other))) => map(inner(one.0, other.0), inner(one.1, other.1)),
+        (.., Some((one, other))) => map(inner(one.key, other.key), inner(one.value, other.value)),
         _ => resolve_conflict(one, other).or_else(|| resolve_conflict(other, one)).unwrap_or(Utf8),
     })
 }
@@ -132,7 +140,7 @@ pub fn joined_fields(one: &Fields, other: &Fields) -> Fields {
 
 /// Merges the fields of two Protobuf messages, with the fields of `one` first.
 pub fn joined_messages(one: &Fields, other: &Fields) -> Fields {
-    merge_fields(one, other, |one, other| join_schema_types(one, other, true))
+    merge_fields(one, other, |one, other| join_schema_types(one, other, JoinRules::Protobuf))
 }
 
 /// Returns the union of two field lists, with the fields of `one` first. `merge` computes the type of a field that is

@@ -32,7 +32,7 @@ fn described(reason: &MismatchReason) -> String {
 fn infer<'a>(values: impl IntoIterator<Item = &'a str>) -> Schema {
     let mut inference = Inference::new([].into_iter());
     values.into_iter().for_each(|value| inference.push(value.as_bytes()));
-    inference.finish(0, &Fields::empty()).unwrap().0
+    inference.finish(0, &Fields::empty()).unwrap().schema
 }
 
 fn single_column_schema(data_type: DataType) -> Schema {
@@ -265,7 +265,7 @@ fn large_sparse_object_is_inferred_as_string() {
     for (names, rows, is_text) in [(500, 1_000, false), (500, 1_000_000, true), (20, 1_000_000, false)] {
         let mut inference = Inference::default();
         (0..1_000).for_each(|row| inference.push(format!("{{\"a\":{{\"id{}\":1}}}}", row % names).as_bytes()));
-        let (schema, _) = inference.finish(rows, &Fields::empty()).unwrap();
+        let schema = inference.finish(rows, &Fields::empty()).unwrap().schema;
         assert_eq!(*schema.field(0).data_type() == DataType::Utf8, is_text, "{names} {rows}");
     }
 }
@@ -422,7 +422,7 @@ fn non_utf8_string_nulls_only_its_own_field() {
     ];
     let mut inference = Inference::new([].into_iter());
     values.iter().for_each(|value| inference.push(value));
-    let mut builder = JsonBuilder::new(&inference.finish(0, &Fields::empty()).unwrap().0, SchemaOrigin::Fields);
+    let mut builder = JsonBuilder::new(&inference.finish(0, &Fields::empty()).unwrap().schema, SchemaOrigin::Fields);
     values.iter().for_each(|value| builder.push(Some(value)));
     let decoded = builder.finish().unwrap();
     assert_eq!(decoded.columns[0].as_primitive::<Int64Type>().values(), &[1, 2, 3]);

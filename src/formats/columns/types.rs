@@ -198,11 +198,20 @@ pub fn item_of(kind: &DataType) -> Option<&FieldRef> {
     }
 }
 
+/// The types of a map's entries.
+#[derive(Debug, Clone, Copy)]
+pub struct MapTypes<'a> {
+    /// The type of the keys.
+    pub key: &'a DataType,
+    /// The type of the values.
+    pub value: &'a DataType,
+}
+
 /// Returns the key and value types of a map type, or `None` for any other type.
-pub fn pair_of(kind: &DataType) -> Option<(&DataType, &DataType)> {
+pub fn map_types(kind: &DataType) -> Option<MapTypes<'_>> {
     let DataType::Map(entry, _) = kind else { return None };
     let DataType::Struct(pair) = entry.data_type() else { return None };
-    Some((pair.first()?.data_type(), pair.get(1)?.data_type()))
+    Some(MapTypes { key: pair.first()?.data_type(), value: pair.get(1)?.data_type() })
 }
 
 /// Returns the type of a struct's named field, or the null type if there is no such field.
@@ -215,7 +224,7 @@ pub fn field_of<'a>(kind: &'a DataType, name: &str) -> &'a DataType {
 pub fn content_of(kind: &DataType) -> &DataType {
     match kind {
         DataType::List(item) => item.data_type(),
-        kind => pair_of(kind).map_or(&DataType::Null, |(_, value)| value),
+        kind => map_types(kind).map_or(&DataType::Null, |map| map.value),
     }
 }
 
@@ -260,7 +269,7 @@ pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String
         DataType::Timestamp(TimeUnit::Nanosecond, _) => "nanoseconds",
         _ => "milliseconds",
     };
-    let (likely, _) = likely_unit(number.try_into().ok()?)?;
+    let likely = likely_unit(number.try_into().ok()?)?.name;
     (likely != unit).then(|| {
         format!(
             "field {path} is read as {unit} since 1970, but its numbers look like {likely}: declare the column with \

@@ -149,12 +149,19 @@ impl<'a> Decoder<'a> {
     }
 }
 
+/// A block of records in a container file.
+#[derive(Debug)]
+struct Block<'a> {
+    record_count: i64,
+    bytes: &'a [u8],
+}
+
 /// A parsed container file.
 #[derive(Debug)]
 pub(super) struct ContainerFile<'a> {
     /// The key-value metadata from the file header.
     pub(super) metadata: BTreeMap<String, &'a [u8]>,
-    blocks: Vec<(i64, &'a [u8])>,
+    blocks: Vec<Block<'a>>,
 }
 
 impl<'a> ContainerFile<'a> {
@@ -177,7 +184,7 @@ impl<'a> ContainerFile<'a> {
         let sync_marker = input.take(16)?;
         let mut blocks = Vec::new();
         while !input.0.rest().is_empty() {
-            blocks.push((input.long()?, input.bytes()?));
+            blocks.push(Block { record_count: input.long()?, bytes: input.bytes()? });
             if input.take(16)? != sync_marker {
                 return Err(truncated_error());
             }
@@ -191,9 +198,9 @@ impl<'a> ContainerFile<'a> {
     /// Returns [`IcebergError::File`] if a record is corrupt.
     pub(super) fn records<T>(&self, mut read: impl FnMut(&mut Decoder<'a>) -> Result<T>) -> Result<Vec<T>> {
         let mut records = Vec::new();
-        for (count, block) in &self.blocks {
-            let mut input = Decoder(Reader::new(block));
-            for _ in 0..*count {
+        for block in &self.blocks {
+            let mut input = Decoder(Reader::new(block.bytes));
+            for _ in 0..block.record_count {
                 records.push(read(&mut input)?);
             }
         }

@@ -9,44 +9,58 @@ use arrow_array::{
     new_null_array,
 };
 use arrow_cast::cast;
-use arrow_schema::{ArrowError, DataType, Field, FieldRef, SchemaRef};
+use arrow_schema::{ArrowError, DataType, Field, FieldRef, Fields, SchemaRef};
 use arrow_select::take::take_record_batch;
 use bytes::Bytes;
 use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use parquet::arrow::arrow_writer::{ArrowWriter, ArrowWriterOptions};
 use parquet::basic::{Compression, ConvertedType, Encoding, Type as Physical, ZstdLevel};
-use parquet::file::metadata::ParquetMetaData;
+use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData};
 use parquet::file::properties::{EnabledStatistics, WriterProperties};
 use parquet::schema::types::ColumnPath;
 use strandline_columns::encoder::Encoder;
 use strandline_json::write::Style;
 
-use super::manifest::{ColumnSummary, DataFile};
+use super::manifest::{Bounds, ColumnSummary, DataFile};
 use super::metadata::{Partitioning, TIMESTAMP};
 use super::schema::{FIELD_ID, PrimitiveType, Schema, Type, is_untyped};
-use super::{IcebergError, RowLimits, WrittenDataFile};
+use super::{AgeLimit, IcebergError, RowLimits, WrittenDataFile};
 
 /// Maximum number of files open at once. Clients choose the timestamps, so the number of partitions is unbounded.
-const MAX_OPEN: usize = 16;
+const MAX_OPEN_FILES: usize = 16;
 /// Number of rows read per batch when rewriting files.
-const MERGED_ROWS: usize = 1 << 16;
+const REWRITE_BATCH_ROWS: usize = 1 << 16;
 /// Maximum length in bytes of a string bound in column statistics.
-const LONGEST_BOUND: usize = 16;
+const MAX_BOUND_BYTES: usize = 16;
 
 /// Writes rows to partitioned Parquet files in memory.
 #[derive(Debug)]
 pub struct DataWriter {
     schema: Schema,
-    arrow: SchemaRef,
+    arrow_schema: SchemaRef,
     partitioning: Partitioning,
     /// The target file size in bytes. A file is closed once it reaches this size.
     target_file_bytes: usize,
     options: ArrowWriterOptions,
     /// The open files, least recently written first.
-    open_files: Vec<(Option<i32>, ArrowWriter<Vec<u8>>)>,
+    open_files: Vec<OpenFile>,
     closed_files: Vec<WrittenDataFile>,
     /// Maps a nested field's ID to its name in the input arrays, if that differs from its name in the table.
-    sources: BTreeMap<i32, String>,
+    source_names: BTreeMap<i32, String>,
+}
+
+/// A data file that still accepts rows.
+#[derive(Debug)]
+struct OpenFile {
+    partition: Option<i32>,
+    writer: ArrowWriter<Vec<u8>>,
+}
+
+impl OpenFile {
+    /// Returns the approximate current size in bytes.
+    fn size(&self) -> usize {
+        self.writer.bytes_written() + self.writer.in_progress_size()
+    }
 }
 
 impl DataWriter {
@@ -55,7 +69,7 @@ impl DataWriter {
         let mut properties = WriterProperties::builder()
             .set_compression(Compression::ZSTD(ZstdLevel::try_new(1).unwrap_or_default()))
             .set_statistics_enabled(EnabledStatistics::Chunk)
-            .set_statistics_truncate_length(Some(LONGEST_BOUND));
+            .set_statistics_truncate_length(Some(MAX_BOUND_BYTES));
         for field in &schema.fields {
             let path = ColumnPath::from(field.name.clone());
             match field.kind {
@@ -74,20 +88,20 @@ impl DataWriter {
 
         let options = ArrowWriterOptions::new().with_properties(properties.build()).with_skip_arrow_metadata(true);
         DataWriter {
-            arrow: schema.to_arrow(),
+            arrow_schema: schema.to_arrow(),
             schema,
             partitioning,
             target_file_bytes: file_bytes,
             options,
             open_files: Vec::new(),
             closed_files: Vec::new(),
-            sources: BTreeMap::new(),
+            source_names: BTreeMap::new(),
         }
     }
 
     /// Sets the names that input arrays use for nested fields, by field ID.
-    pub fn with_sources(self, sources: BTreeMap<i32, String>) -> DataWriter {
-        DataWriter { sources, ..self }
+    pub fn with_sources(self, source_names: BTreeMap<i32, String>) -> DataWriter {
+        DataWriter { source_names, ..self }
     }
 
     /// Writes rows from columns keyed by field ID. Missing columns are null.
@@ -95,12 +109,7 @@ impl DataWriter {
     /// # Errors
     /// Returns [`IcebergError::Arrow`] if a column cannot be cast to the table's type.
     pub fn write(&mut self, columns: &BTreeMap<i32, ArrayRef>, rows: usize) -> Result<(), IcebergError> {
-        let converted =
-            self.schema.fields.iter().zip(self.arrow.fields()).map(|(field, arrow)| match columns.get(&field.id) {
-                None => Ok(new_null_array(arrow.data_type(), rows)),
-                Some(column) => conform(column, arrow.data_type(), &self.sources),
-            });
-        let batch = RecordBatch::try_new(self.arrow.clone(), converted.collect::<Result<_, _>>()?)?;
+        let batch = self.to_table_batch(columns, rows)?;
 
         let time_index = self.schema.fields.iter().position(|field| field.id == TIMESTAMP);
         let time_index = match time_index {
@@ -109,14 +118,14 @@ impl DataWriter {
         };
 
         let times = batch.column(time_index).as_primitive::<TimestampMicrosecondType>();
-        let partition =
+        let partition_of =
             |row: usize| if times.is_valid(row) { self.partitioning.partition_for(times.value(row)) } else { None };
 
         let mut rows_by_partition: BTreeMap<Option<i32>, Vec<u32>> = BTreeMap::new();
         let mut start = 0;
         while start < rows {
-            let row_partition = partition(start);
-            let end = (start + 1..rows).find(|row| partition(*row) != row_partition).unwrap_or(rows);
+            let row_partition = partition_of(start);
+            let end = (start + 1..rows).find(|row| partition_of(*row) != row_partition).unwrap_or(rows);
             // All rows belong to one partition, so the batch needs no copy.
             if start == 0 && end == rows {
                 return self.write_to(row_partition, &batch);
@@ -132,34 +141,53 @@ impl DataWriter {
         Ok(())
     }
 
-    /// Appends `batch` to the partition's open file. `open_files` is ordered from least to most recently used.
-    fn write_to(&mut self, partition: Option<i32>, batch: &RecordBatch) -> Result<(), IcebergError> {
-        let mut writer = match self.open_files.iter().position(|(open, _)| *open == partition) {
-            Some(index) => self.open_files.remove(index).1,
-            None => {
-                if self.open_files.len() >= MAX_OPEN {
-                    let (oldest, writer) = self.open_files.remove(0);
-                    self.close(oldest, writer)?;
-                }
-                ArrowWriter::try_new_with_options(Vec::new(), self.arrow.clone(), self.options.clone())?
-            }
-        };
-
-        writer.write(batch)?;
-        if size(&writer) >= self.target_file_bytes {
-            return self.close(partition, writer);
+    /// Converts columns keyed by field ID to a batch with the table's schema.
+    fn to_table_batch(&self, columns: &BTreeMap<i32, ArrayRef>, rows: usize) -> Result<RecordBatch, ArrowError> {
+        let mut converted = Vec::with_capacity(self.schema.fields.len());
+        for (field, arrow_field) in self.schema.fields.iter().zip(self.arrow_schema.fields()) {
+            converted.push(match columns.get(&field.id) {
+                Some(column) => conform(column, arrow_field.data_type(), &self.source_names)?,
+                None => new_null_array(arrow_field.data_type(), rows),
+            });
         }
+        RecordBatch::try_new(self.arrow_schema.clone(), converted)
+    }
 
-        self.open_files.push((partition, writer));
+    /// Appends `batch` to the partition's open file.
+    fn write_to(&mut self, partition: Option<i32>, batch: &RecordBatch) -> Result<(), IcebergError> {
+        let mut file = self.take_or_open_file(partition)?;
+        file.writer.write(batch)?;
+        if file.size() >= self.target_file_bytes {
+            return self.close(file);
+        }
+        self.open_files.push(file);
+
         // Open files are buffered in memory, so limit their total size.
-        while self.open_files.iter().map(|(_, writer)| size(writer)).sum::<usize>() >= 2 * self.target_file_bytes {
-            let (oldest, writer) = self.open_files.remove(0);
-            self.close(oldest, writer)?;
+        while self.open_files.iter().map(OpenFile::size).sum::<usize>() >= 2 * self.target_file_bytes {
+            self.close_least_recent()?;
         }
         Ok(())
     }
 
-    fn close(&mut self, partition: Option<i32>, mut writer: ArrowWriter<Vec<u8>>) -> Result<(), IcebergError> {
+    /// Removes the partition's file from `open_files`, or opens a new file if there is none.
+    fn take_or_open_file(&mut self, partition: Option<i32>) -> Result<OpenFile, IcebergError> {
+        if let Some(index) = self.open_files.iter().position(|file| file.partition == partition) {
+            return Ok(self.open_files.remove(index));
+        }
+
+        if self.open_files.len() >= MAX_OPEN_FILES {
+            self.close_least_recent()?;
+        }
+        let writer = ArrowWriter::try_new_with_options(Vec::new(), self.arrow_schema.clone(), self.options.clone())?;
+        Ok(OpenFile { partition, writer })
+    }
+
+    fn close_least_recent(&mut self) -> Result<(), IcebergError> {
+        let file = self.open_files.remove(0);
+        self.close(file)
+    }
+
+    fn close(&mut self, OpenFile { partition, mut writer }: OpenFile) -> Result<(), IcebergError> {
         let metadata = writer.finish()?;
         let bytes = std::mem::take(writer.inner_mut());
         let file = DataFile {
@@ -167,7 +195,7 @@ impl DataWriter {
             partition,
             rows: metadata.file_metadata().num_rows(),
             bytes: bytes.len() as i64,
-            columns: summaries(&metadata),
+            columns: column_summaries(&metadata),
         };
         self.closed_files.push(WrittenDataFile { bytes, file });
         Ok(())
@@ -183,49 +211,33 @@ impl DataWriter {
     /// # Errors
     /// Returns [`IcebergError::Parquet`] if a file cannot be finished.
     pub fn finish(mut self) -> Result<Vec<WrittenDataFile>, IcebergError> {
-        for (partition, writer) in std::mem::take(&mut self.open_files) {
-            self.close(partition, writer)?;
+        for file in std::mem::take(&mut self.open_files) {
+            self.close(file)?;
         }
         Ok(self.closed_files)
     }
 }
 
-/// Returns the approximate current size of a file, in bytes.
-fn size(writer: &ArrowWriter<Vec<u8>>) -> usize {
-    writer.bytes_written() + writer.in_progress_size()
+fn field_id(field: &FieldRef) -> Option<i32> {
+    field.metadata().get(FIELD_ID)?.parse().ok()
 }
 
-fn id(field: &FieldRef) -> Option<i32> {
-    field.metadata().get(FIELD_ID)?.parse().ok()
+/// Identifies a field of an input struct.
+#[derive(PartialEq, Eq, Hash)]
+enum SourceFieldKey<'a> {
+    Id(i32),
+    /// The name of a field that has no ID.
+    Name(&'a str),
 }
 
 /// Converts an array to type `kind`. Struct fields are matched by field ID, or by name if they have no ID. Missing
 /// fields are null.
-fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -> Result<ArrayRef, ArrowError> {
-    let conform = |array: &ArrayRef, kind: &DataType| conform(array, kind, sources);
+fn conform(array: &ArrayRef, kind: &DataType, source_names: &BTreeMap<i32, String>) -> Result<ArrayRef, ArrowError> {
+    let conform = |array: &ArrayRef, kind: &DataType| conform(array, kind, source_names);
     match (kind, array.data_type()) {
         (kind, current) if kind == current => Ok(array.clone()),
         (DataType::Struct(fields), DataType::Struct(_)) => {
-            let source = array.as_struct();
-            // A source column's key is `Ok(field ID)` if it has an ID, and `Err(name)` otherwise.
-            let keys = source.fields().iter().map(|field| id(field).ok_or(field.name()));
-            let columns_by_key: HashMap<Result<i32, &String>, &ArrayRef> = keys.zip(source.columns()).collect();
-            let find = |field: &FieldRef| {
-                let name = sources.get(&id(field)?).unwrap_or(field.name());
-                columns_by_key
-                    .get(&Ok(id(field)?))
-                    .or_else(|| columns_by_key.get(&Err(name)))
-                    .map(|column| (*column).clone())
-            };
-
-            let columns = fields.iter().map(|field| match &find(field) {
-                Some(column) => conform(column, field.data_type()),
-                None => Ok(new_null_array(field.data_type(), source.len())),
-            });
-
-            let columns = columns.collect::<Result<_, _>>()?;
-            let nulls = source.nulls().cloned();
-            Ok(Arc::new(StructArray::try_new_with_length(fields.clone(), columns, nulls, source.len())?))
+            Ok(Arc::new(conform_struct(array.as_struct(), fields, source_names)?))
         }
         (DataType::List(item), DataType::List(_)) => {
             let source = array.as_list::<i32>();
@@ -250,6 +262,32 @@ fn conform(array: &ArrayRef, kind: &DataType, sources: &BTreeMap<i32, String>) -
     }
 }
 
+/// Converts a struct array to one with `fields`, as [`conform`] describes.
+fn conform_struct(
+    source: &StructArray,
+    fields: &Fields,
+    source_names: &BTreeMap<i32, String>,
+) -> Result<StructArray, ArrowError> {
+    let keys = source
+        .fields()
+        .iter()
+        .map(|field| field_id(field).map_or(SourceFieldKey::Name(field.name()), SourceFieldKey::Id));
+    let columns_by_key: HashMap<SourceFieldKey<'_>, &ArrayRef> = keys.zip(source.columns()).collect();
+
+    let mut columns = Vec::with_capacity(fields.len());
+    for field in fields {
+        let source_column = field_id(field).and_then(|id| {
+            let name = source_names.get(&id).unwrap_or(field.name());
+            columns_by_key.get(&SourceFieldKey::Id(id)).or_else(|| columns_by_key.get(&SourceFieldKey::Name(name)))
+        });
+        columns.push(match source_column {
+            Some(column) => conform(column, field.data_type(), source_names)?,
+            None => new_null_array(field.data_type(), source.len()),
+        });
+    }
+    StructArray::try_new_with_length(fields.clone(), columns, source.nulls().cloned(), source.len())
+}
+
 /// Converts each non-null cell to a JSON string.
 fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
     let field = Field::new("", array.data_type().clone(), true);
@@ -270,10 +308,10 @@ fn as_json(array: &ArrayRef) -> Result<StringArray, String> {
 pub fn merge(
     files: Vec<Bytes>,
     schema: Schema,
-    by: Partitioning,
-    full: usize,
+    partitioning: Partitioning,
+    file_bytes: usize,
 ) -> Result<Vec<WrittenDataFile>, IcebergError> {
-    rewrite(files, DataWriter::new(schema, by, full), Ok)
+    rewrite(files, DataWriter::new(schema, partitioning, file_bytes), Ok)
 }
 
 /// Rewrites a data file, keeping only the rows within `limits`.
@@ -287,27 +325,32 @@ pub fn rows_before(
     partitioning: Partitioning,
     file_bytes: usize,
 ) -> Result<Vec<WrittenDataFile>, IcebergError> {
-    rewrite(vec![file], DataWriter::new(schema, partitioning, file_bytes), |batch| {
-        let partitions = batch.column_by_name("partition").and_then(|column| column.as_primitive_opt::<Int32Type>());
-        let offsets = batch.column_by_name("offset").and_then(|column| column.as_primitive_opt::<Int64Type>());
-        let missing = || ArrowError::SchemaError("a data file lacks the column partition or offset".to_owned());
-        let (partitions, offsets) = partitions.zip(offsets).ok_or_else(missing)?;
+    rewrite(vec![file], DataWriter::new(schema, partitioning, file_bytes), |batch| select_rows(&batch, limits))
+}
 
-        let rows = (0u32..).zip(partitions.values().iter().zip(offsets.values()));
-        let times =
-            batch.column_by_name("timestamp").and_then(|column| column.as_primitive_opt::<TimestampMicrosecondType>());
-        let time =
-            |row: usize| times.filter(|times| times.is_valid(row)).map(|times| times.value(row).div_euclid(1000));
-        let rows = rows.filter(|(row, (partition, offset))| {
-            // From offset `from` onwards, only rows older than the timestamp `limit` are kept.
-            let is_older =
-                |(from, limit): &(i64, i64)| *offset < from || time(*row as usize).is_none_or(|time| time < *limit);
-            limits.end_offsets.get(partition).is_some_and(|end| *offset < end)
-                && limits.age_limits.get(partition).is_none_or(is_older)
-        });
+/// Returns the rows of `batch` that are within `limits`.
+fn select_rows(batch: &RecordBatch, limits: &RowLimits) -> Result<RecordBatch, ArrowError> {
+    let partitions = batch.column_by_name("partition").and_then(|column| column.as_primitive_opt::<Int32Type>());
+    let offsets = batch.column_by_name("offset").and_then(|column| column.as_primitive_opt::<Int64Type>());
+    let (Some(partitions), Some(offsets)) = (partitions, offsets) else {
+        return Err(ArrowError::SchemaError("a data file lacks the column partition or offset".to_owned()));
+    };
 
-        take_record_batch(&batch, &rows.map(|(row, _)| row).collect::<UInt32Array>())
-    })
+    let times =
+        batch.column_by_name("timestamp").and_then(|column| column.as_primitive_opt::<TimestampMicrosecondType>());
+    let time_ms = |row: usize| times.filter(|times| times.is_valid(row)).map(|times| times.value(row).div_euclid(1000));
+
+    let mut selected = Vec::new();
+    for (row, (partition, offset)) in partitions.values().iter().zip(offsets.values()).enumerate() {
+        let is_within = |limit: &AgeLimit| {
+            *offset < limit.from_offset || time_ms(row).is_none_or(|time| time < limit.before_timestamp)
+        };
+        let is_before_end = limits.end_offsets.get(partition).is_some_and(|end| offset < end);
+        if is_before_end && limits.age_limits.get(partition).is_none_or(is_within) {
+            selected.push(row as u32);
+        }
+    }
+    take_record_batch(batch, &UInt32Array::from(selected))
 }
 
 /// Rewrites data files, keeping the rows that `select` returns for each batch.
@@ -317,7 +360,7 @@ fn rewrite(
     select: impl Fn(RecordBatch) -> Result<RecordBatch, ArrowError>,
 ) -> Result<Vec<WrittenDataFile>, IcebergError> {
     for file in files {
-        let reader = ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(MERGED_ROWS).build()?;
+        let reader = ParquetRecordBatchReaderBuilder::try_new(file)?.with_batch_size(REWRITE_BATCH_ROWS).build()?;
         for batch in reader {
             let batch = select(batch?)?;
             if batch.num_rows() == 0 {
@@ -326,7 +369,7 @@ fn rewrite(
 
             let fields = batch.schema();
             let columns = fields.fields().iter().zip(batch.columns());
-            let columns = columns.filter_map(|(field, column)| Some((id(field)?, column.clone())));
+            let columns = columns.filter_map(|(field, column)| Some((field_id(field)?, column.clone())));
             writer.write(&columns.collect(), batch.num_rows())?;
         }
     }
@@ -334,7 +377,7 @@ fn rewrite(
 }
 
 /// Extracts per-column statistics from a data file's footer.
-fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
+fn column_summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
     let mut summaries: BTreeMap<i32, ColumnSummary> = BTreeMap::new();
     for group in metadata.row_groups() {
         for column in group.columns() {
@@ -343,51 +386,61 @@ fn summaries(metadata: &ParquetMetaData) -> BTreeMap<i32, ColumnSummary> {
                 continue;
             }
 
-            let is_repeated = column.column_descr().max_rep_level() > 0;
-            let is_first = !summaries.contains_key(&info.id());
+            let is_first_group = !summaries.contains_key(&info.id());
             let summary = summaries.entry(info.id()).or_default();
             summary.bytes += column.compressed_size();
             summary.value_count += column.num_values();
 
             let statistics = column.statistics();
             let nulls = statistics.and_then(|stats| stats.null_count_opt()).and_then(|nulls| i64::try_from(nulls).ok());
-            summary.null_count = match (is_first, summary.null_count, nulls) {
+            summary.null_count = match (is_first_group, summary.null_count, nulls) {
                 (true, _, nulls) => nulls,
                 (false, Some(before), Some(nulls)) => Some(before + nulls),
                 _ => None,
             };
 
-            // Parquet encodes numeric bounds the same way as Iceberg, except for decimals.
-            let kind = column.column_descr().physical_type();
-            let converted_type = column.column_descr().converted_type();
-            let has_iceberg_encoding = match kind {
-                Physical::INT32 | Physical::INT64 | Physical::FLOAT | Physical::DOUBLE | Physical::BOOLEAN => {
-                    converted_type != ConvertedType::DECIMAL
-                }
-                Physical::BYTE_ARRAY => converted_type == ConvertedType::UTF8,
-                _ => false,
-            };
-            let bounds = if has_iceberg_encoding && !is_repeated {
-                statistics.and_then(|stats| Some((stats.min_bytes_opt()?.to_vec(), stats.max_bytes_opt()?.to_vec())))
-            } else {
-                None
-            };
-            let all_null = nulls == Some(column.num_values());
-
             // Merge the bounds across row groups. A group that has values but no bounds makes the file's bounds
             // unknown.
-            summary.bounds = match (summary.bounds.take(), bounds) {
-                (None, bounds) if is_first => bounds,
-                (Some((low, high)), Some((other_low, other_high))) => Some((
-                    if is_less(kind, &other_low, &low) { other_low } else { low },
-                    if is_less(kind, &high, &other_high) { other_high } else { high },
-                )),
-                (bounds, None) if all_null => bounds,
+            let is_all_null = nulls == Some(column.num_values());
+            summary.bounds = match (summary.bounds.take(), chunk_bounds(column)) {
+                (None, bounds) if is_first_group => bounds,
+                (Some(before), Some(bounds)) => {
+                    Some(merge_bounds(column.column_descr().physical_type(), before, bounds))
+                }
+                (bounds, None) if is_all_null => bounds,
                 _ => None,
             };
         }
     }
     summaries
+}
+
+/// Returns a column chunk's bounds, or `None` if it has none that Iceberg can use.
+fn chunk_bounds(column: &ColumnChunkMetaData) -> Option<Bounds<Vec<u8>>> {
+    // Parquet encodes numeric bounds the same way as Iceberg, except for decimals.
+    let converted_type = column.column_descr().converted_type();
+    let has_iceberg_encoding = match column.column_descr().physical_type() {
+        Physical::INT32 | Physical::INT64 | Physical::FLOAT | Physical::DOUBLE | Physical::BOOLEAN => {
+            converted_type != ConvertedType::DECIMAL
+        }
+        Physical::BYTE_ARRAY => converted_type == ConvertedType::UTF8,
+        _ => false,
+    };
+    let is_repeated = column.column_descr().max_rep_level() > 0;
+    if !has_iceberg_encoding || is_repeated {
+        return None;
+    }
+
+    let statistics = column.statistics()?;
+    Some(Bounds { lower: statistics.min_bytes_opt()?.to_vec(), upper: statistics.max_bytes_opt()?.to_vec() })
+}
+
+/// Returns the narrowest bounds that cover both `one` and `other`.
+fn merge_bounds(kind: Physical, one: Bounds<Vec<u8>>, other: Bounds<Vec<u8>>) -> Bounds<Vec<u8>> {
+    Bounds {
+        lower: if is_less(kind, &other.lower, &one.lower) { other.lower } else { one.lower },
+        upper: if is_less(kind, &one.upper, &other.upper) { other.upper } else { one.upper },
+    }
 }
 
 /// Returns whether `one` is less than `other`, both encoded as the Parquet physical type `kind`.
@@ -440,8 +493,11 @@ mod tests {
         let described: Vec<_> = files.iter().map(|written| (written.file.partition, written.file.rows)).collect();
         assert_eq!(described, [(None, 1), (Some(0), 2), (Some(1), 2)]);
         let offsets = &files[1].file.columns[&2];
-        assert_eq!(offsets.bounds, Some((10i64.to_le_bytes().to_vec(), 13i64.to_le_bytes().to_vec())));
-        assert_eq!(files[1].file.columns[&3].bounds.as_ref().unwrap().0, 5_000i64.to_le_bytes());
+        assert_eq!(
+            offsets.bounds,
+            Some(Bounds { lower: 10i64.to_le_bytes().to_vec(), upper: 13i64.to_le_bytes().to_vec() })
+        );
+        assert_eq!(files[1].file.columns[&3].bounds.as_ref().unwrap().lower, 5_000i64.to_le_bytes());
         assert_eq!((files[1].file.columns[&9].null_count, &files[1].file.columns[&4].bounds), (Some(2), &None));
     }
 }

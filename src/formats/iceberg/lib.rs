@@ -40,9 +40,17 @@ pub struct WrittenDataFile {
 pub struct RowLimits {
     /// The exclusive end offset for each partition. No rows are selected from unlisted partitions.
     pub end_offsets: std::collections::BTreeMap<i32, i64>,
-    /// An offset and a timestamp in milliseconds for each partition. Starting at that offset, only rows older than the
-    /// timestamp are selected.
-    pub age_limits: std::collections::BTreeMap<i32, (i64, i64)>,
+    /// The age limit of each partition that has one.
+    pub age_limits: std::collections::BTreeMap<i32, AgeLimit>,
+}
+
+/// Restricts a partition's later rows to those older than a timestamp.
+#[derive(Debug, Clone, Copy)]
+pub struct AgeLimit {
+    /// The first offset to which the limit applies.
+    pub from_offset: i64,
+    /// The exclusive upper bound on the timestamp, in milliseconds.
+    pub before_timestamp: i64,
 }
 
 /// An error reading or writing an Iceberg table.

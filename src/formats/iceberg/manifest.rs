@@ -40,6 +40,15 @@ pub struct DataFile {
     pub columns: BTreeMap<i32, ColumnSummary>,
 }
 
+/// Inclusive bounds on a set of values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Bounds<T> {
+    /// The lower bound.
+    pub lower: T,
+    /// The upper bound.
+    pub upper: T,
+}
+
 /// Statistics for one column in a data file.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ColumnSummary {
@@ -49,8 +58,8 @@ pub struct ColumnSummary {
     pub value_count: i64,
     /// The number of nulls.
     pub null_count: Option<i64>,
-    /// Lower and upper bounds on the values, in Iceberg's binary encoding.
-    pub bounds: Option<(Vec<u8>, Vec<u8>)>,
+    /// Bounds on the values, in Iceberg's binary encoding.
+    pub bounds: Option<Bounds<Vec<u8>>>,
 }
 
 /// A manifest entry, which tracks one data file.
@@ -85,8 +94,17 @@ pub struct Manifest {
     pub file_counts: [i32; 3],
     /// The number of rows in those files, in the same order.
     pub row_counts: [i64; 3],
-    /// Whether any file has a null partition value, and the minimum and maximum partition values.
-    pub partitions: Option<(bool, Option<(i32, i32)>)>,
+    /// `None` if the table is not partitioned.
+    pub partitions: Option<PartitionSummary>,
+}
+
+/// A summary of the partition values of a manifest's files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PartitionSummary {
+    /// Whether any file has a null partition value.
+    pub has_null: bool,
+    /// Bounds on the other partition values.
+    pub bounds: Option<Bounds<i32>>,
 }
 
 type Result<T> = std::result::Result<T, IcebergError>;
@@ -198,7 +216,7 @@ pub fn write_manifest(
     let mut out = Encoder::default();
     let mut manifest = Manifest { spec_id: spec.spec_id, ..Manifest::default() };
     let mut has_null = false;
-    let mut partition_bounds = None::<(i32, i32)>;
+    let mut partition_bounds = None::<Bounds<i32>>;
 
     for entry in entries {
         let file = &entry.file;
@@ -219,8 +237,8 @@ pub fn write_manifest(
         write_map(&mut out, file, |column| Some(column.bytes), Encoder::long);
         write_map(&mut out, file, |column| Some(column.value_count), Encoder::long);
         write_map(&mut out, file, |column| column.null_count, Encoder::long);
-        write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.0), |out, bytes| out.bytes(bytes));
-        write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.1), |out, bytes| out.bytes(bytes));
+        write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.lower), |out, bytes| out.bytes(bytes));
+        write_map(&mut out, file, |column| Some(&column.bounds.as_ref()?.upper), |out, bytes| out.bytes(bytes));
 
         let status_index = match entry.status {
             Status::Added => 0,
@@ -232,13 +250,14 @@ pub fn write_manifest(
         match file.partition {
             None => has_null = true,
             Some(value) => {
-                partition_bounds =
-                    Some(partition_bounds.map_or((value, value), |(low, high)| (low.min(value), high.max(value))));
+                let bounds = partition_bounds.get_or_insert(Bounds { lower: value, upper: value });
+                bounds.lower = value.min(bounds.lower);
+                bounds.upper = value.max(bounds.upper);
             }
         }
     }
 
-    manifest.partitions = (!spec.fields.is_empty()).then_some((has_null, partition_bounds));
+    manifest.partitions = (!spec.fields.is_empty()).then_some(PartitionSummary { has_null, bounds: partition_bounds });
     let fields = serde_json::to_value(&spec.fields).unwrap_or_default();
     let metadata = [
         ("schema", json!(schema).to_string()),
@@ -294,8 +313,8 @@ pub fn read_manifest(bytes: &[u8]) -> Result<Vec<Entry>> {
         };
         let lower = read_bounds(input)?;
         let upper = read_bounds(input)?;
-        for ((id, low), (_, high)) in lower.into_iter().zip(upper) {
-            file.columns.entry(id).or_default().bounds = Some((low, high));
+        for ((id, lower), (_, upper)) in lower.into_iter().zip(upper) {
+            file.columns.entry(id).or_default().bounds = Some(Bounds { lower, upper });
         }
         Ok(Entry { status, snapshot_id, sequence_number, file })
     })
@@ -321,13 +340,13 @@ pub fn write_list(
         out.long(manifest.snapshot_id);
         manifest.file_counts.iter().for_each(|count| out.long(i64::from(*count)));
         manifest.row_counts.iter().for_each(|count| out.long(*count));
-        out.optional(manifest.partitions, |out, (has_null, bounds)| {
-            out.list([(has_null, bounds)].into_iter(), |out, (has_null, bounds)| {
+        out.optional(manifest.partitions, |out, summary| {
+            out.list([summary].into_iter(), |out, PartitionSummary { has_null, bounds }| {
                 out.boolean(has_null);
                 // This is `contains_nan`. Partition values are integers, so they are never NaN.
                 out.optional(Some(false), Encoder::boolean);
-                out.optional(bounds, |out, (low, _)| out.bytes(&low.to_le_bytes()));
-                out.optional(bounds, |out, (_, high)| out.bytes(&high.to_le_bytes()));
+                out.optional(bounds, |out, bounds| out.bytes(&bounds.lower.to_le_bytes()));
+                out.optional(bounds, |out, bounds| out.bytes(&bounds.upper.to_le_bytes()));
             });
         });
     }
@@ -373,13 +392,12 @@ pub fn read_list(bytes: &[u8]) -> Result<Vec<Manifest>> {
     })
 }
 
-/// Decodes a partition field's summary: whether it contains nulls, and its lower and upper bounds.
-fn read_partition_summary(input: &mut Decoder<'_>) -> Result<(bool, Option<(i32, i32)>)> {
+fn read_partition_summary(input: &mut Decoder<'_>) -> Result<PartitionSummary> {
     let has_null = input.boolean()?;
     input.optional(Decoder::boolean)?;
-    let low = read_partition_bound(input)?;
-    let high = read_partition_bound(input)?;
-    Ok((has_null, low.zip(high)))
+    let lower = read_partition_bound(input)?;
+    let upper = read_partition_bound(input)?;
+    Ok(PartitionSummary { has_null, bounds: lower.zip(upper).map(|(lower, upper)| Bounds { lower, upper }) })
 }
 
 fn read_partition_bound(input: &mut Decoder<'_>) -> Result<Option<i32>> {
@@ -394,7 +412,12 @@ mod tests {
 
     #[test]
     fn manifest_and_manifest_list_round_trip() {
-        let column = ColumnSummary { bytes: 10, value_count: 3, null_count: Some(1), bounds: Some((vec![1], vec![2])) };
+        let column = ColumnSummary {
+            bytes: 10,
+            value_count: 3,
+            null_count: Some(1),
+            bounds: Some(Bounds { lower: vec![1], upper: vec![2] }),
+        };
         let unbounded = ColumnSummary { bytes: 7, value_count: 3, null_count: None, bounds: None };
         let file = DataFile {
             path: "s3://b/x.parquet".to_owned(),
@@ -415,7 +438,8 @@ mod tests {
         let (bytes, manifest) = write_manifest(&entries, &Schema::default(), &Partitioning::Day.spec(0), [9; 16]);
         assert_eq!(read_manifest(&bytes).unwrap(), entries);
         assert_eq!((manifest.file_counts, manifest.row_counts), ([1, 1, 0], [3, 3, 0]));
-        assert_eq!(manifest.partitions, Some((true, Some((20_000, 20_000)))));
+        let bounds = Some(Bounds { lower: 20_000, upper: 20_000 });
+        assert_eq!(manifest.partitions, Some(PartitionSummary { has_null: true, bounds }));
         let manifests = [manifest.clone(), Manifest { partitions: None, path: "m".to_owned(), ..manifest }];
         assert_eq!(read_list(&write_list(&manifests, 7, None, 3, [9; 16])).unwrap(), manifests);
     }

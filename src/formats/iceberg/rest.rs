@@ -65,6 +65,15 @@ pub enum TableOwner<'a> {
     OtherCluster(&'a str),
 }
 
+/// The parts of a table's location.
+#[derive(PartialEq, Eq)]
+struct TableLocation<'a> {
+    cluster: &'a str,
+    topic: &'a str,
+    is_dead_letter: bool,
+    topic_id: &'a str,
+}
+
 /// Determines who owns `copy`. `replaced` is the directory name of a cluster whose tables count as this cluster's own.
 ///
 /// A table's location ends with `<cluster>/<topic>-<topic id>`, plus `-dlq` for the dead-letter table.
@@ -72,27 +81,26 @@ pub fn origin<'a>(local: &TableMetadata, copy: &'a TableMetadata, replaced: Opti
     /// The length of a topic ID, including the preceding dash.
     const ID: usize = 23;
 
-    /// Splits a location into the cluster, the topic name with a dead-letter flag, and the topic ID.
-    fn parts(location: &str) -> Option<(&str, (&str, bool), &str)> {
+    fn parse_location(location: &str) -> Option<TableLocation<'_>> {
         let mut segments = location.rsplit('/');
         let directory = segments.next()?;
         let cluster = segments.next()?;
         let name = directory.strip_suffix("-dlq").unwrap_or(directory);
-        let (topic, id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
-        Some((cluster, (topic, name != directory), id))
+        let (topic, topic_id) = name.split_at_checked(name.len().checked_sub(ID)?)?;
+        Some(TableLocation { cluster, topic, is_dead_letter: name != directory, topic_id })
     }
 
-    let Some((local, copy)) = parts(&local.location).zip(parts(&copy.location)) else { return TableOwner::Other };
-    let (local_cluster, local_table, _) = local;
-    let (copy_cluster, copy_table, _) = copy;
-    let is_same_cluster = copy_cluster == local_cluster || Some(copy_cluster) == replaced;
-    let is_same_name = copy_table == local_table;
+    let Some((local, copy)) = parse_location(&local.location).zip(parse_location(&copy.location)) else {
+        return TableOwner::Other;
+    };
+    let is_same_cluster = copy.cluster == local.cluster || Some(copy.cluster) == replaced;
+    let is_same_name = copy.topic == local.topic && copy.is_dead_letter == local.is_dead_letter;
     match (is_same_cluster, is_same_name) {
         // The copy is this very table, so there is no conflict to resolve.
         _ if local == copy => TableOwner::Other,
         (true, true) => TableOwner::EarlierTopic,
         (true, false) => TableOwner::OtherTopic,
-        (false, true) => TableOwner::OtherCluster(copy_cluster),
+        (false, true) => TableOwner::OtherCluster(copy.cluster),
         (false, false) => TableOwner::Other,
     }
 }

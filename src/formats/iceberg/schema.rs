@@ -136,7 +136,13 @@ impl Type {
         match value.get("type")?.as_str()? {
             "struct" => Some(Type::Struct(Vec::deserialize(value.get("fields")?).ok()?)),
             "list" => Some(Type::List(part("element", "element", is_required("element-required"))?)),
-            "map" => Some(Type::Map(part("key", "key", true)?, part("value", "value", is_required("value-required"))?)),
+            "map" => {
+                let is_key_required = true;
+                Some(Type::Map(
+                    part("key", "key", is_key_required)?,
+                    part("value", "value", is_required("value-required"))?,
+                ))
+            }
             _ => None,
         }
     }

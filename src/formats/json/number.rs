@@ -102,8 +102,8 @@ pub fn integer(text: &[u8]) -> Option<i128> {
         return Some(i128::from(number));
     }
     match short_decimal(text) {
-        Some((number, decimals)) => {
-            (number % POWERS[decimals] as i64 == 0).then(|| (number / POWERS[decimals] as i64).into())
+        Some(ShortDecimal { unscaled, scale }) => {
+            (unscaled % POWERS[scale] as i64 == 0).then(|| (unscaled / POWERS[scale] as i64).into())
         }
         None => NumberParts::parse(text)?.scaled(0, I128_DIGITS)?.parse().ok(),
     }
@@ -112,10 +112,16 @@ pub fn integer(text: &[u8]) -> Option<i128> {
 /// The powers of ten needed to scale a number with up to 15 digits.
 const POWERS: [f64; 16] = [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
+/// The number `unscaled / 10^scale`.
+struct ShortDecimal {
+    unscaled: i64,
+    scale: usize,
+}
+
 /// Parses a decimal with a point and at most 15 digits into its unscaled value and scale. Both that value and the power
 /// of ten are exact as doubles, so their quotient is correctly rounded.
 #[inline]
-fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
+fn short_decimal(text: &[u8]) -> Option<ShortDecimal> {
     let (negative, digits) = match text {
         [b'-', digits @ ..] => (true, digits),
         digits => (false, digits),
@@ -137,7 +143,7 @@ fn short_decimal(text: &[u8]) -> Option<(i64, usize)> {
             return None;
         }
     }
-    Some((if negative { -number } else { number }, digits.len() - 1 - point?))
+    Some(ShortDecimal { unscaled: if negative { -number } else { number }, scale: digits.len() - 1 - point? })
 }
 
 /// Parses an integer of at most 18 plain digits, the most common case.
@@ -213,8 +219,8 @@ pub fn nearest(text: &[u8]) -> Option<f64> {
         let value = number as f64;
         return (value as i64 == number).then_some(value);
     }
-    if let Some((number, decimals)) = short_decimal(text).filter(|(number, _)| *number != 0) {
-        return Some(number as f64 / POWERS[decimals]);
+    if let Some(decimal) = short_decimal(text).filter(|decimal| decimal.unscaled != 0) {
+        return Some(decimal.unscaled as f64 / POWERS[decimal.scale]);
     }
 
     if !is_number(text) {

@@ -70,6 +70,13 @@ pub struct Reader<'a> {
     problem: &'static str,
 }
 
+/// The bytes of a string up to the next quote or backslash.
+struct StringRun {
+    length: usize,
+    /// Whether the run ends at the closing quote.
+    is_last: bool,
+}
+
 impl<'a> Reader<'a> {
     /// Creates a lenient reader.
     #[inline]
@@ -242,10 +249,9 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Consumes string bytes up to and including the next quote or backslash. Returns the number of bytes before that
-    /// delimiter, and whether it was the closing quote.
+    /// Consumes string bytes up to and including the next quote or backslash.
     #[inline(always)]
-    fn scan_to_delimiter(&mut self) -> Option<(usize, bool)> {
+    fn scan_to_delimiter(&mut self) -> Option<StringRun> {
         let rest = self.rest();
         let Some(end) = quote_or_backslash(rest) else {
             self.position = self.text.len();
@@ -260,7 +266,7 @@ impl<'a> Reader<'a> {
         }
 
         self.position += end + 1;
-        Some((end, rest[end] == b'"'))
+        Some(StringRun { length: end, is_last: rest[end] == b'"' })
     }
 
     /// Reads the next string and appends its unescaped content to `into`.
@@ -269,7 +275,7 @@ impl<'a> Reader<'a> {
         self.position += 1;
         loop {
             let rest = self.rest();
-            let (end, is_last) = self.scan_to_delimiter()?;
+            let StringRun { length: end, is_last } = self.scan_to_delimiter()?;
             match rest.first_chunk::<32>() {
                 // A fixed-size copy is inlined instead of calling `memcpy`.
                 Some(short) if end <= short.len() => {
@@ -296,8 +302,8 @@ impl<'a> Reader<'a> {
         let start = self.position;
         self.position += 1;
         match self.scan_to_delimiter()? {
-            (length, true) => Some(Cow::Borrowed(&self.text[start + 1..][..length])),
-            (_, false) => self.unescaped(start).map(Cow::Owned),
+            StringRun { length, is_last: true } => Some(Cow::Borrowed(&self.text[start + 1..][..length])),
+            StringRun { is_last: false, .. } => self.unescaped(start).map(Cow::Owned),
         }
     }
 
@@ -380,7 +386,7 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     fn skip_string(&mut self) -> Option<()> {
         self.position += 1;
-        while !self.scan_to_delimiter()?.1 {
+        while !self.scan_to_delimiter()?.is_last {
             self.escaped()?;
         }
         Some(())

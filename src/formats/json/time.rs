@@ -11,11 +11,20 @@ pub const SECONDS: Range<i64> = 1_000_000_001..4_200_000_000;
 const DAYS: Range<i64> = -96_465_292..95_026_237;
 const DAY: i64 = 86_400;
 
+/// A unit in which a Unix timestamp is counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EpochUnit {
+    /// The unit's name in the plural, such as `seconds`.
+    pub name: &'static str,
+    /// The number of units in a second.
+    pub per_second: i64,
+}
+
 /// Guesses the unit of a Unix timestamp, from seconds to nanoseconds, as the one that places it between 2001 and 2103.
-/// Returns the unit's name and its count per second.
-pub fn likely_unit(number: i64) -> Option<(&'static str, i64)> {
+pub fn likely_unit(number: i64) -> Option<EpochUnit> {
     let units = [("seconds", 1), ("milliseconds", 1_000), ("microseconds", 1_000_000), ("nanoseconds", 1_000_000_000)];
-    units.into_iter().find(|(_, per_second)| SECONDS.contains(&(number / per_second)))
+    let mut units = units.into_iter().map(|(name, per_second)| EpochUnit { name, per_second });
+    units.find(|unit| SECONDS.contains(&(number / unit.per_second)))
 }
 
 /// Appends the date that is `days` after the Unix epoch. Returns `None` if it is out of range.

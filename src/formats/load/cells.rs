@@ -79,6 +79,13 @@ fn starts_with_digit(cell: &str) -> bool {
     cell.trim_start_matches(['-', '+', '.', ',', '(']).starts_with(|letter: char| letter.is_ascii_digit())
 }
 
+/// The missing-value placeholders in a column.
+pub(crate) struct MissingValues<'a> {
+    pub(crate) first: &'a Odd,
+    /// The number of further placeholders.
+    pub(crate) others: u64,
+}
+
 impl Seen {
     /// Observes a cell. Returns whether it may be an outlier, because it does not start with a digit.
     #[inline]
@@ -196,9 +203,9 @@ impl Seen {
         }
     }
 
-    /// Returns the first missing-value placeholder, and the number of further placeholders.
-    pub(crate) fn missing(&self) -> Option<(&Odd, u64)> {
-        Some((self.first_missing.first()?, self.missing_count - 1))
+    /// Returns the column's missing-value placeholders, if it has any.
+    pub(crate) fn missing(&self) -> Option<MissingValues<'_>> {
+        Some(MissingValues { first: self.first_missing.first()?, others: self.missing_count - 1 })
     }
 
     /// Returns the first non-numeric cell if the column is mostly numeric, to explain why the column is text.

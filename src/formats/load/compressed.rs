@@ -81,7 +81,7 @@ impl InputFile {
             // A zip archive starts with a file header, or with its end record if it is empty.
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
                 let mut archive = ZipArchive::new(file.try_clone().map_err(to_message)?).map_err(unreadable)?;
-                let (index, name) = only_entry(&mut archive)?;
+                let ZipEntry { index, name } = only_entry(&mut archive)?;
                 let has_extra_entries = archive.offset() > 0
                     || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len();
                 if has_extra_entries {
@@ -171,26 +171,32 @@ impl Read for Unpacked<'_> {
     }
 }
 
-/// Returns the index and the name of the only file of a zip archive.
-fn only_entry(archive: &mut ZipArchive<File>) -> Result<(usize, String), String> {
+/// A file in a zip archive.
+struct ZipEntry {
+    index: usize,
+    name: String,
+}
+
+/// Returns the only file of a zip archive.
+fn only_entry(archive: &mut ZipArchive<File>) -> Result<ZipEntry, String> {
     let mut files = Vec::new();
     for (index, name) in archive.file_names().enumerate() {
         let name = name.map_err(unreadable)?;
         // Skip directories and macOS metadata.
         if !name.ends_with('/') && !name.starts_with("__MACOSX/") && !name.ends_with(".DS_Store") {
-            files.push((index, name.into_owned()));
+            files.push(ZipEntry { index, name: name.into_owned() });
         }
     }
 
-    let [(index, name)] = &files[..] else {
-        return Err(file_count_error(files.iter().map(|(_, name)| name.as_str()).collect()));
+    let [ZipEntry { index, name }] = &files[..] else {
+        return Err(file_count_error(files.iter().map(|file| file.name.as_str()).collect()));
     };
 
     let method = archive.by_index(*index).map_err(unreadable)?.compression();
     if !zip::SUPPORTED_COMPRESSION_METHODS.contains(&method) {
         return Err(format!("it is a zip archive with compression method {}: unpack it first", number(method)));
     }
-    Ok((*index, name.clone()))
+    Ok(ZipEntry { index: *index, name: name.clone() })
 }
 
 /// Counts the entries in a zip archive's central directory, which starts at `start`. The `zip` crate's count is not

@@ -14,10 +14,10 @@ use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
 use super::InputError;
-use super::cells::{Odd, Seen, Type, boolean, is_missing, trimmed};
+use super::cells::{MissingValues, Odd, Seen, Type, boolean, is_missing, trimmed};
 use super::fence::Fence;
 pub use super::numbers::DecimalSeparator;
-use super::odd_rows::{OddRow, OddRows};
+use super::odd_rows::{OddRows, Outlier, Outliers};
 use super::padding::Unpadded;
 use super::{RecordBatches, batches};
 
@@ -221,15 +221,22 @@ impl<R: Read> Rows<R> {
     }
 }
 
+/// Ranks a candidate separator. The fields are compared in order, and the greater score wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SplitScore {
+    /// The number of lines in rows of 2 to [`Split::width`] cells.
+    matching_lines: usize,
+    later_unsplit_rows: Reverse<usize>,
+    rows_before_first_split: Reverse<usize>,
+}
+
 /// The result of parsing the sample with one candidate separator.
 #[derive(Debug, PartialEq, Eq)]
 struct Split {
     separator: u8,
     /// The number of cells in the first row that has several, which is usually the header.
     width: usize,
-    /// The candidate's score. It prefers more lines in rows of 2 to `width` cells, then fewer later rows that are not
-    /// split, then fewer rows before the first split row.
-    score: (usize, Reverse<usize>, Reverse<usize>),
+    score: SplitScore,
 }
 
 /// Detects the separator from a sample of the start of the file.
@@ -271,7 +278,12 @@ fn score_separator(beginning: &[u8], separator: u8) -> Option<Split> {
     let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
     let matching_lines = 1 + later.map(|(_, lines)| lines).sum::<usize>();
     let unsplit_rows = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
-    Some(Split { separator, width, score: (matching_lines, Reverse(unsplit_rows), Reverse(first)) })
+    let score = SplitScore {
+        matching_lines,
+        later_unsplit_rows: Reverse(unsplit_rows),
+        rows_before_first_split: Reverse(first),
+    };
+    Some(Split { separator, width, score })
 }
 
 /// Returns whether every separator in the first row is followed by a space, in which case the space is part of the
@@ -290,7 +302,7 @@ impl Csv {
     pub fn inspect(source: Box<dyn Read + '_>, options: &CsvOptions) -> Result<Csv, InputError> {
         let mut rows = Rows::new(source, options.separator)?;
         let mut notices = Vec::new();
-        let (header_names, rows_above_records) = header(&mut rows, options.header, &mut notices)?;
+        let Header { names: header_names, rows_above_records } = header(&mut rows, options.header, &mut notices)?;
 
         let as_field = |name: &String| field_name(name, &header_names, &options.fields).to_owned();
         let names: Vec<String> = header_names.iter().map(as_field).collect();
@@ -403,31 +415,33 @@ fn write_boolean(value: Option<bool>, json: &mut Vec<u8>) {
     json.extend_from_slice(literal.as_bytes());
 }
 
-/// Reads the header. Returns the column names (empty for unnamed columns), and the number of non-empty rows before the
-/// first record. `header_line` is the header's line number, or 0 if there is no header.
-fn header<R: Read>(
-    rows: &mut Rows<R>,
-    header_line: Option<u64>,
-    notices: &mut Vec<String>,
-) -> Result<(Vec<String>, usize), String> {
-    let mut rows_above = 0;
+struct Header {
+    /// The column names, which are empty for unnamed columns.
+    names: Vec<String>,
+    /// The number of non-empty rows before the first record.
+    rows_above_records: usize,
+}
+
+/// Reads the header. `header_line` is the header's line number, or 0 if there is no header.
+fn header<R: Read>(rows: &mut Rows<R>, header_line: Option<u64>, notices: &mut Vec<String>) -> Result<Header, String> {
+    let mut rows_above_records = 0;
     while rows.next()? {
         if let Some(fence) = Fence::opening(&rows.record)
             && header_line != Some(rows.line)
         {
             notices.push(format!("line {} opens a Markdown code block: it is not sent", rows.line));
             rows.fence = Some(fence);
-            rows_above += 1;
+            rows_above_records += 1;
             continue;
         }
 
         if header_line == Some(0) {
             let names = (1..=rows.record.len()).map(|number| format!("column{number}")).collect();
             rows.repeats_row = true;
-            return Ok((names, rows_above));
+            return Ok(Header { names, rows_above_records });
         }
 
-        rows_above += 1;
+        rows_above_records += 1;
         let line = rows.line;
         let mut cells = rows.cells();
         if header_line.is_some_and(|header_line| line < header_line) {
@@ -460,7 +474,7 @@ fn header<R: Read>(
         if let Some((_, name)) = duplicate {
             return Err(format!("line {line} has two columns with the name {name:?}: rename one of them"));
         }
-        return Ok((names, rows_above));
+        return Ok(Header { names, rows_above_records });
     }
     Err("it has no header line".to_owned())
 }
@@ -566,28 +580,28 @@ fn skip_non_data_rows(
     let is_text = |index: usize| options.text_columns.contains(&names[index]);
     let is_odd = |index: usize, cell: &str| !is_text(index) && seen[index].is_odd(cell);
     // With `skip_footer`, pass an impossibly large row count, so that no row is detected as a trailing total.
-    let [mut skipped, sent] = odd.skipped(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
+    let Outliers { mut skipped, sent } =
+        odd.outliers(if options.skip_footer.is_some() { u64::MAX } else { count }, is_odd);
 
     // If the column contains other words too, then words are normal there, and the row is kept.
-    let count_words = |rows: &[(OddRow, usize)], column: usize| {
-        rows.iter().filter(|(row, _)| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count() as u64
+    let count_words = |rows: &[Outlier], column: usize| {
+        rows.iter().filter(|Outlier { row, .. }| row.cells.get(column).is_some_and(|cell| is_odd(column, cell))).count()
+            as u64
     };
-    while let Some(position) = skipped
-        .iter()
-        .position(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) < seen[*column].words())
-    {
+    while let Some(position) = skipped.iter().position(|Outlier { column, .. }| {
+        count_words(&skipped, *column) + count_words(&sent, *column) < seen[*column].words()
+    }) {
         skipped.remove(position);
     }
 
     // Warn about a trailing row that is sent although it contains the column's only words.
-    if let Some((row, column)) = sent
-        .first()
-        .filter(|(_, column)| count_words(&skipped, *column) + count_words(&sent, *column) == seen[*column].words())
-    {
+    if let Some(Outlier { row, column }) = sent.first().filter(|Outlier { column, .. }| {
+        count_words(&skipped, *column) + count_words(&sent, *column) == seen[*column].words()
+    }) {
         let line = row.line;
         let cell = &row.cells[*column];
         let name = &names[*column];
-        let skipped_rows = skipped.iter().map(|(odd_row, _)| odd_row.row).filter(|index| *index >= 2);
+        let skipped_rows = skipped.iter().map(|outlier| outlier.row.row).filter(|index| *index >= 2);
         let first = skipped_rows.chain([row.row]).min().unwrap_or_default();
         notices.push(format!(
             "line {line} is sent, although it has {cell:?} in column {name:?}, whose other cells begin with \
@@ -596,7 +610,7 @@ fn skip_non_data_rows(
         ));
     }
 
-    for (row, column) in &skipped {
+    for Outlier { row, column } in &skipped {
         let line = row.line;
         let cell = &row.cells[*column];
         let name = &names[*column];
@@ -607,7 +621,7 @@ fn skip_non_data_rows(
         row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
     }
 
-    skipped.into_iter().map(|(row, _)| row.row).collect()
+    skipped.into_iter().map(|outlier| outlier.row.row).collect()
 }
 
 /// Returns the file's decimal separator, if some column reveals it and no other column contradicts it.
@@ -655,7 +669,8 @@ fn typed_column(
     if let (Type::Text, Some(Odd { line, cell, .. })) = (kind, seen.first_outlier()) {
         notices.push(format!("column {name:?} is sent as text: {cell:?} in line {line} is not a number"));
     }
-    if let (Type::Number(_) | Type::Boolean, Some((Odd { line, cell, .. }, others))) = (kind, seen.missing()) {
+    if let (Type::Number(_) | Type::Boolean, Some(MissingValues { first, others })) = (kind, seen.missing()) {
+        let Odd { line, cell, .. } = first;
         let others = if others == 0 { String::new() } else { format!(" (and {others} more)") };
         notices.push(format!(
             "column {name:?}: {cell:?} in line {line}{others} is sent as null; use --text {name:?} to keep \

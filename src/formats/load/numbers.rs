@@ -14,11 +14,16 @@ pub enum DecimalSeparator {
     Comma,
 }
 
+struct NumberSeparators {
+    decimal: char,
+    thousands: char,
+}
+
 impl DecimalSeparator {
-    fn signs(self) -> (char, char) {
+    fn separators(self) -> NumberSeparators {
         match self {
-            DecimalSeparator::Point => ('.', ','),
-            DecimalSeparator::Comma => (',', '.'),
+            DecimalSeparator::Point => NumberSeparators { decimal: '.', thousands: ',' },
+            DecimalSeparator::Comma => NumberSeparators { decimal: ',', thousands: '.' },
         }
     }
 
@@ -26,7 +31,7 @@ impl DecimalSeparator {
     /// decimal separator.
     #[inline]
     pub(crate) fn number(self, cell: &str) -> Option<Cow<'_, str>> {
-        let (whole, rest) = split_digits(cell);
+        let SplitDigits { digits: whole, rest } = split_digits(cell);
         match rest {
             [] => is_whole_part(whole).then_some(Cow::Borrowed(cell)),
             [separator @ (b'.' | b','), fraction @ ..]
@@ -50,7 +55,7 @@ impl DecimalSeparator {
     /// The general path of [`DecimalSeparator::number`].
     #[inline(never)]
     fn any_number(self, cell: &str) -> Option<String> {
-        let (decimal, thousands) = self.signs();
+        let NumberSeparators { decimal, thousands } = self.separators();
         // In some locales, spreadsheets group thousands with non-breaking spaces. Ordinary spaces are not accepted,
         // because they occur in plain text.
         let has_spaces = cell.contains(['\u{a0}', '\u{202f}']) && !cell.contains(thousands);
@@ -78,11 +83,18 @@ impl DecimalSeparator {
     }
 }
 
-/// Splits a cell into its leading digits, without a minus sign, and the bytes after them.
+/// A cell, split after its leading digits.
+struct SplitDigits<'a> {
+    /// The leading digits, without a minus sign.
+    digits: &'a [u8],
+    rest: &'a [u8],
+}
+
 #[inline]
-fn split_digits(cell: &str) -> (&[u8], &[u8]) {
+fn split_digits(cell: &str) -> SplitDigits<'_> {
     let unsigned = cell.as_bytes().strip_prefix(b"-").unwrap_or(cell.as_bytes());
-    unsigned.split_at(unsigned.iter().take_while(|byte| byte.is_ascii_digit()).count())
+    let (digits, rest) = unsigned.split_at(unsigned.iter().take_while(|byte| byte.is_ascii_digit()).count());
+    SplitDigits { digits, rest }
 }
 
 /// Returns whether JSON allows these digits before a decimal point.
@@ -94,7 +106,7 @@ fn is_whole_part(digits: &[u8]) -> bool {
 /// Returns whether a cell is a JSON integer, which has the same value with either decimal separator.
 #[inline]
 pub(crate) fn is_integer(cell: &str) -> bool {
-    let (digits, rest) = split_digits(cell);
+    let SplitDigits { digits, rest } = split_digits(cell);
     rest.is_empty() && is_whole_part(digits)
 }
 

@@ -95,6 +95,21 @@ pub(crate) struct OddRows {
     pub(crate) sums: Sums,
 }
 
+/// A row that does not look like data.
+pub(crate) struct Outlier {
+    pub(crate) row: OddRow,
+    /// The column that made the row an outlier.
+    pub(crate) column: usize,
+}
+
+/// The outliers at the start and the end of a file.
+pub(crate) struct Outliers {
+    /// The unit and total rows.
+    pub(crate) skipped: Vec<Outlier>,
+    /// The other trailing outliers, which are sent anyway.
+    pub(crate) sent: Vec<Outlier>,
+}
+
 impl OddRows {
     pub(crate) fn add<'a>(&mut self, row: u64, line: u64, cells: impl Iterator<Item = &'a str>) {
         let odd = OddRow { row, line, cells: cells.map(str::to_owned).collect() };
@@ -107,10 +122,8 @@ impl OddRows {
         self.last.push_back(odd);
     }
 
-    /// Returns two lists: the unit and total rows to skip, and the trailing outlier rows that are sent anyway. Each row
-    /// is paired with the column that made it an outlier. `is_odd` returns whether a cell is a word in a mostly numeric
-    /// column.
-    pub(crate) fn skipped(self, row_count: u64, is_odd: impl Fn(usize, &str) -> bool) -> [Vec<(OddRow, usize)>; 2] {
+    /// Finds the outliers. `is_odd` returns whether a cell is a word in a mostly numeric column.
+    pub(crate) fn outliers(self, row_count: u64, is_odd: impl Fn(usize, &str) -> bool) -> Outliers {
         let OddRows { first, last, mut sums } = self;
         let label_column = |row: &OddRow| {
             // Total and unit rows start with a word. An ID, such as `C536379`, does not count, and has a digit in every
@@ -136,7 +149,7 @@ impl OddRows {
         // Unit rows must directly follow the header, and total rows must end the file, without gaps.
         for (row, expected) in first.into_iter().zip(0..) {
             match unit_column(&row) {
-                Some(column) if row.row == expected => skipped.push((row, column)),
+                Some(column) if row.row == expected => skipped.push(Outlier { row, column }),
                 _ => break,
             }
         }
@@ -153,10 +166,10 @@ impl OddRows {
             let is_total =
                 sums.subtract_and_check_total(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
             let rows = if is_total { &mut totals } else { &mut sent };
-            rows.insert(0, (row, column));
+            rows.insert(0, Outlier { row, column });
         }
 
         skipped.extend(totals);
-        [skipped, sent]
+        Outliers { skipped, sent }
     }
 }

@@ -85,12 +85,21 @@ pub struct FramedPayload<'a> {
     pub data: &'a [u8],
 }
 
+/// The parts of a Protobuf payload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ProtobufPayload<'a> {
+    /// The encoded message indexes.
+    pub indexes: &'a [u8],
+    /// The message data.
+    pub data: &'a [u8],
+}
+
 impl<'a> FramedPayload<'a> {
     /// Splits a Protobuf payload into its encoded message indexes and the message data.
     ///
     /// # Errors
     /// Fails if the indexes are corrupt.
-    pub fn message(self) -> Result<(&'a [u8], &'a [u8]), &'static str> {
+    pub fn message(self) -> Result<ProtobufPayload<'a>, &'static str> {
         let whole = self.indexes.unwrap_or(self.data);
         let mut reader = Reader::new(whole);
         let count = reader.varint().map(unzigzag).filter(|count| (0..=MAX_DEPTH).contains(count));
@@ -99,7 +108,7 @@ impl<'a> FramedPayload<'a> {
             index.ok_or("its message indexes are damaged")?;
         }
         let indexes = &whole[..whole.len() - reader.rest().len()];
-        Ok((indexes, if self.indexes.is_some() { self.data } else { reader.rest() }))
+        Ok(ProtobufPayload { indexes, data: if self.indexes.is_some() { self.data } else { reader.rest() } })
     }
 
     /// Guesses the schema type from the data, because the wire format does not include it.
@@ -113,7 +122,7 @@ impl<'a> FramedPayload<'a> {
 
     /// Returns whether the payload parses as Protobuf message indexes followed by at least one field.
     fn is_message(self) -> bool {
-        let Ok((_, data)) = self.message() else { return false };
+        let Ok(ProtobufPayload { data, .. }) = self.message() else { return false };
         let is_plain = |field| !matches!(field, Ok((_, Value::StartGroup | Value::EndGroup)) | Err(_));
         !data.is_empty() && fields(data).all(is_plain)
     }
@@ -157,7 +166,10 @@ mod tests {
         );
         let header: Vec<u8> = [1].into_iter().chain([7; 16]).chain([0]).collect();
         let (key, rest) = split(b"data", Some(&header)).unwrap();
-        assert_eq!((key, rest.message()), (SchemaKey::Guid([7; 16]), Ok((&[0][..], &b"data"[..]))));
+        assert_eq!(
+            (key, rest.message()),
+            (SchemaKey::Guid([7; 16]), Ok(ProtobufPayload { indexes: &[0], data: b"data" }))
+        );
         for (value, header) in
             [(&b"{}"[..], None), (&[0, 1], None), (&[], None), (&[], Some(&[0, 1][..])), (&[], Some(&[1, 2]))]
         {
@@ -195,7 +207,7 @@ mod tests {
             put_prefix(&mut value, 7, Some(message));
             value.extend(b"data");
             let (_, rest) = split(&value, None).unwrap();
-            let (indexes, data) = rest.message().unwrap();
+            let ProtobufPayload { indexes, data } = rest.message().unwrap();
             assert_eq!((path(indexes).as_slice(), data), (message, &b"data"[..]));
         }
         // The long form of index 0 is equivalent to the single-byte form.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 
+use super::client::RegisteredSchema;
 use super::definition::{Definition, ParsedSchema, Reference};
 use super::framing::SchemaKey;
 use super::levels::{DEFAULT_LEVEL, Level, Mode};
@@ -18,6 +19,13 @@ use super::subject::{DEFAULT_CONTEXT, GLOBAL_CONTEXT, Subject};
 /// Maximum number of schemas that one schema may reference, directly or transitively.
 const MAX_REFERENCES: usize = 1000;
 
+/// Identifies a version of a subject.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct SubjectVersion {
+    pub(super) subject: Subject,
+    pub(super) number: i32,
+}
+
 /// The in-memory state of a schema registry.
 #[derive(Debug, Clone, Default)]
 pub struct RegistryImage {
@@ -26,7 +34,7 @@ pub struct RegistryImage {
     configs: HashMap<Subject, Map<String, Value>>,
     modes: HashMap<Subject, Mode>,
     /// The number of versions that reference each version.
-    reference_counts: HashMap<(Subject, i32), usize>,
+    reference_counts: HashMap<SubjectVersion, usize>,
 }
 
 /// A version of a subject.
@@ -175,7 +183,7 @@ impl RegistryImage {
 
     /// Returns whether other schemas refer to a version.
     pub(super) fn is_referenced(&self, subject: &Subject, version: i32) -> bool {
-        self.reference_counts.contains_key(&(subject.clone(), version))
+        self.reference_counts.contains_key(&SubjectVersion { subject: subject.clone(), number: version })
     }
 
     /// Returns the config set directly on a subject, without inherited values.
@@ -248,7 +256,7 @@ impl RegistryImage {
     /// # Errors
     /// Returns 40403 if the schema does not exist. Returns 42201 if it cannot be parsed, or if the subject uses this ID
     /// for different schemas in several contexts.
-    pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<(i32, Arc<ParsedSchema>), RegistryApiError> {
+    pub fn schema_of(&self, key: &SchemaKey, subject: &str) -> Result<RegisteredSchema, RegistryApiError> {
         let hint = Subject::parse(subject, DEFAULT_CONTEXT);
         let found = match key {
             SchemaKey::Id(id) => {
@@ -267,14 +275,17 @@ impl RegistryImage {
         let (context, id, definition) =
             found.ok_or_else(|| RegistryApiError::new(40403, format!("{key} not found")))?;
         let parsed = self.parsed(definition, &Subject::all_of(context));
-        parsed.map(|parsed| (id, parsed)).map_err(|problem| RegistryApiError::new(42201, format!("{key}: {problem}")))
+        parsed
+            .map(|parsed| RegisteredSchema { id, parsed })
+            .map_err(|problem| RegistryApiError::new(42201, format!("{key}: {problem}")))
     }
 
     /// Returns the schema ID and parsed schema of a subject's latest version, or `None` if there is none.
-    pub fn latest(&self, subject: &str) -> Option<Result<(i32, Arc<ParsedSchema>), RegistryApiError>> {
+    pub fn latest(&self, subject: &str) -> Option<Result<RegisteredSchema, RegistryApiError>> {
         let subject = Subject::parse(subject, DEFAULT_CONTEXT);
         let (_, version) = self.live_versions(&subject).next_back()?;
-        let parsed = self.parsed(&version.definition, &subject).map(|parsed| (version.id, parsed));
+        let parsed =
+            self.parsed(&version.definition, &subject).map(|parsed| RegisteredSchema { id: version.id, parsed });
         Some(parsed.map_err(|problem| RegistryApiError::new(42201, format!("schema {}: {problem}", version.id))))
     }
 
@@ -304,7 +315,7 @@ impl RegistryImage {
                 continue;
             }
 
-            let (target, number) = referred(&reference, &parent);
+            let SubjectVersion { subject: target, number } = referred(&reference, &parent);
             let version = match number {
                 // Version -1 means the latest version.
                 -1 => self.live_versions(&target).next_back().map(|(_, version)| version),
@@ -343,8 +354,8 @@ pub(super) fn ambiguous(id: i32, subjects: &[String]) -> String {
 }
 
 /// Returns the subject and version that a reference points to, resolved in the context of `parent`.
-pub(super) fn referred(reference: &Reference, parent: &Subject) -> (Subject, i32) {
-    (Subject::parse(&reference.subject, &parent.context), reference.version)
+pub(super) fn referred(reference: &Reference, parent: &Subject) -> SubjectVersion {
+    SubjectVersion { subject: Subject::parse(&reference.subject, &parent.context), number: reference.version }
 }
 
 /// Returns the scope of a config or mode record. A record without a subject applies to the default context.

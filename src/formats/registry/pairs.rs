@@ -32,9 +32,10 @@ fn compatibility_results_match_other_registries() {
         count += 1;
         let old = schema(kind, old);
         let new = schema(kind, new);
+        let is_lenient = false;
         let found = [
-            (backward, new.differences(&old, SchemaPair { old_label: "version 1", is_new_reader: true }, false)),
-            (forward, old.differences(&new, SchemaPair { old_label: "version 1", is_new_reader: false }, false)),
+            (backward, new.differences(&old, SchemaPair { old_label: "version 1", is_new_reader: true }, is_lenient)),
+            (forward, old.differences(&new, SchemaPair { old_label: "version 1", is_new_reader: false }, is_lenient)),
         ];
         for (expected, differences) in found {
             if expected != "-" && (expected == "yes") != differences.is_empty() {

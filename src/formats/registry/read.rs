@@ -6,10 +6,10 @@ use serde_json::{Map, Value, json};
 
 use super::definition::{Definition, ParsedSchema, SchemaType};
 use super::difference::{Difference, SchemaPair};
-use super::image::{AMBIGUOUS_SUBJECTS_FIELD, RegistryImage, Version, referred};
+use super::image::{AMBIGUOUS_SUBJECTS_FIELD, RegistryImage, SubjectVersion, Version, referred};
 use super::levels::Level;
 use super::problem::RegistryApiError;
-use super::routes::{ListQuery, LookupHint, Number, Operation, Page, PostedSchema, VersionFilter};
+use super::routes::{ListQuery, LookupHint, Number, Operation, Page, PostedSchema, SettingLookup, VersionFilter};
 use super::subject::{DEFAULT_CONTEXT, Subject};
 
 /// Maximum number of schemas in one list response.
@@ -40,6 +40,12 @@ pub(super) enum SearchPurpose {
 pub struct RegistryEnvironment {
     /// The id of the Kafka cluster.
     pub cluster_id: String,
+}
+
+/// A schema, and the context in which its ID was found.
+struct SchemaInContext {
+    context: String,
+    definition: std::sync::Arc<Definition>,
 }
 
 impl RegistryImage {
@@ -102,15 +108,25 @@ impl RegistryImage {
             }
             Operation::ReferencedBy(subject, number, shown) => self.referenced_by(subject, *number, shown),
             Operation::ById(id, hint) => self.schema_response(*id, hint),
-            Operation::TextById(id, hint) => self.find(*id, hint).map(|(context, definition)| {
-                RegistryResponse::Text(self.schema_text(&definition, &Subject::all_of(&context), &hint.filter.format))
-            }),
+            Operation::TextById(id, hint) => {
+                self.find_schema(*id, hint).map(|SchemaInContext { context, definition }| {
+                    RegistryResponse::Text(self.schema_text(
+                        &definition,
+                        &Subject::all_of(&context),
+                        &hint.filter.format,
+                    ))
+                })
+            }
             Operation::SubjectsById(id, hint) => self.versions_with_id(*id, hint).map(|found| {
-                let subjects: BTreeSet<String> = found.into_iter().map(|(subject, _)| subject).collect();
+                let subjects: BTreeSet<String> = found.into_iter().map(|version| version.subject.to_string()).collect();
                 list(subjects.into_iter().map(Value::from))
             }),
             Operation::VersionsById(id, hint) => self.versions_with_id(*id, hint).map(|found| {
-                list(found.into_iter().map(|(subject, version)| json!({"subject": subject, "version": version})))
+                list(
+                    found
+                        .into_iter()
+                        .map(|version| json!({"subject": version.subject.to_string(), "version": version.number})),
+                )
             }),
             Operation::ByGuid(hash, shown) => {
                 let found =
@@ -129,8 +145,8 @@ impl RegistryImage {
             Operation::IdsByGuid(hash) => {
                 Ok(list(self.by_hash(hash).map(|(context, id)| json!({"context": context, "id": id}))))
             }
-            Operation::Config(scope, or_global) => self.config(scope, *or_global),
-            Operation::Mode(scope, or_global) => match (self.own_mode(scope), or_global) {
+            Operation::Config(scope, lookup) => self.config(scope, *lookup),
+            Operation::Mode(scope, lookup) => match (self.own_mode(scope), *lookup == SettingLookup::Inherited) {
                 (Some(mode), _) => Ok(RegistryResponse::Json(json!({"mode": mode.name()}))),
                 (None, true) => Ok(RegistryResponse::Json(json!({"mode": self.mode(scope).name()}))),
                 (None, false) => Err(RegistryApiError::new(
@@ -169,7 +185,7 @@ impl RegistryImage {
 
     /// Returns the response to a request for the schema with ID `id`.
     fn schema_response(&self, id: i32, hint: &LookupHint) -> Result<RegistryResponse, RegistryApiError> {
-        let (context, definition) = self.find(id, hint)?;
+        let SchemaInContext { context, definition } = self.find_schema(id, hint)?;
         let scope = Subject::all_of(&context);
 
         let mut response = Map::new();
@@ -307,22 +323,24 @@ impl RegistryImage {
         Ok(RegistryResponse::Json(self.version_json(subject, number, version, &filter.format)))
     }
 
-    /// Looks up a schema by ID, and returns its context and definition.
-    fn find(&self, id: i32, hint: &LookupHint) -> Result<(String, std::sync::Arc<Definition>), RegistryApiError> {
+    /// Looks up a schema by ID.
+    fn find_schema(&self, id: i32, hint: &LookupHint) -> Result<SchemaInContext, RegistryApiError> {
         let context = self.context_of(id, &hint.subject);
-        let found = context.and_then(|context| Some((context.to_owned(), self.by_id(context, id)?.clone())));
+        let found = context.and_then(|context| {
+            Some(SchemaInContext { context: context.to_owned(), definition: self.by_id(context, id)?.clone() })
+        });
         found.ok_or_else(|| RegistryApiError::no_schema(id))
     }
 
     /// Returns the subjects and version numbers that use a schema ID.
-    fn versions_with_id(&self, id: i32, hint: &LookupHint) -> Result<Vec<(String, i32)>, RegistryApiError> {
-        let (context, _) = self.find(id, hint)?;
+    fn versions_with_id(&self, id: i32, hint: &LookupHint) -> Result<Vec<SubjectVersion>, RegistryApiError> {
+        let context = self.find_schema(id, hint)?.context;
         let versions = self.in_context(&context).flat_map(|(subject, versions)| {
             let wanted = hint.subject.is_context() || subject.name == hint.subject.name;
             let found = versions.iter().filter(move |(_, version)| {
                 wanted && version.id == id && (hint.filter.includes_deleted || !version.is_deleted)
             });
-            found.map(|(number, _)| (subject.to_string(), *number))
+            found.map(|(number, _)| SubjectVersion { subject: subject.clone(), number: *number })
         });
         Ok(versions.collect())
     }
@@ -336,7 +354,7 @@ impl RegistryImage {
     ) -> Result<RegistryResponse, RegistryApiError> {
         let includes_deleted = true;
         let (number, _) = self.version(subject, number, includes_deleted)?;
-        let target = (subject.clone(), number);
+        let target = SubjectVersion { subject: subject.clone(), number };
         let ids: BTreeSet<i32> = self
             .subjects
             .iter()
@@ -350,8 +368,9 @@ impl RegistryImage {
         Ok(list(ids.into_iter().map(Value::from)))
     }
 
-    /// Returns the config of `scope`. With `or_global`, a scope without its own config reports the inherited level.
-    fn config(&self, scope: &Subject, or_global: bool) -> Result<RegistryResponse, RegistryApiError> {
+    /// Returns the config of `scope`. A scope without its own config reports the inherited level, if `lookup` allows.
+    fn config(&self, scope: &Subject, lookup: SettingLookup) -> Result<RegistryResponse, RegistryApiError> {
+        let or_global = lookup == SettingLookup::Inherited;
         let level = || Value::from(self.level_name(scope));
         let own = self.own_config(scope).cloned();
         let mut config = match own {
@@ -424,7 +443,7 @@ impl RegistryImage {
         for reference in &mut definition.references {
             // Version -1 means the latest version. Pin it, so that the stored schema does not change later.
             if reference.version == -1
-                && let (target, _) = referred(reference, subject)
+                && let target = referred(reference, subject).subject
                 && let Some((latest, _)) = self.live_versions(&target).next_back()
             {
                 reference.version = latest;

@@ -15,6 +15,15 @@ use super::subject::{DEFAULT_CONTEXT, Subject};
 /// Maximum size of a schema, in bytes.
 const MAX_SCHEMA: usize = 10 << 20;
 
+/// Where a request looks for a config or a mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SettingLookup {
+    /// Only on the subject or context itself.
+    Own,
+    /// Also in the scopes that it inherits from.
+    Inherited,
+}
+
 /// An operation requested through the REST API.
 #[derive(Debug, Clone)]
 pub enum Operation {
@@ -66,14 +75,14 @@ pub enum Operation {
     ByGuid([u8; 16], VersionFilter),
     /// Lists a GUID's schema ID in each context.
     IdsByGuid([u8; 16]),
-    /// Returns a subject's or context's config, falling back to the inherited level if the flag is set.
-    Config(Subject, bool),
+    /// Returns a subject's or context's config.
+    Config(Subject, SettingLookup),
     /// Updates the config.
     PutConfig(Subject, Map<String, Value>),
     /// Deletes the config.
     DeleteConfig(Subject),
-    /// Returns a subject's or context's mode, falling back to the inherited mode if the flag is set.
-    Mode(Subject, bool),
+    /// Returns a subject's or context's mode.
+    Mode(Subject, SettingLookup),
     /// Sets the mode. The flag forces import mode even if schemas exist.
     PutMode(Subject, Mode, bool),
     /// Deletes the mode.
@@ -251,7 +260,7 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
         None if context == DEFAULT_CONTEXT => ":*:".to_owned(),
         None => whole_context().to_string(),
     };
-    let or_global = query.is("defaultToGlobal");
+    let lookup = if query.is("defaultToGlobal") { SettingLookup::Inherited } else { SettingLookup::Own };
     let permanent = query.is("permanent");
 
     Ok(match (method, parts) {
@@ -293,14 +302,14 @@ pub fn operation(method: &str, path: &str, query: &str, body: &[u8]) -> Result<O
         ("POST", ["compatibility", "subjects", name, "versions", version]) => {
             Operation::Check(subject(name)?, Some(number(version)?), posted()?)
         }
-        ("GET", ["config"]) => Operation::Config(whole_context(), true),
-        ("GET", ["config", name]) => Operation::Config(subject(name)?, or_global),
+        ("GET", ["config"]) => Operation::Config(whole_context(), SettingLookup::Inherited),
+        ("GET", ["config", name]) => Operation::Config(subject(name)?, lookup),
         ("PUT", ["config"]) => Operation::PutConfig(whole_context(), object(body)?),
         ("PUT", ["config", name]) => Operation::PutConfig(subject(name)?, object(body)?),
         ("DELETE", ["config"]) => Operation::DeleteConfig(whole_context()),
         ("DELETE", ["config", name]) => Operation::DeleteConfig(subject(name)?),
-        ("GET", ["mode"]) => Operation::Mode(whole_context(), true),
-        ("GET", ["mode", name]) => Operation::Mode(subject(name)?, or_global),
+        ("GET", ["mode"]) => Operation::Mode(whole_context(), SettingLookup::Inherited),
+        ("GET", ["mode", name]) => Operation::Mode(subject(name)?, lookup),
         ("PUT", ["mode"]) => Operation::PutMode(whole_context(), mode(body)?, query.is("force")),
         ("PUT", ["mode", name]) => Operation::PutMode(subject(name)?, mode(body)?, query.is("force")),
         ("DELETE", ["mode"]) => Operation::DeleteMode(whole_context()),

@@ -266,8 +266,8 @@ impl RegistryImage {
             let versions = versions.values().filter(|version| permanent || !version.is_deleted);
             let mut targets =
                 versions.flat_map(|version| &version.definition.references).map(|reference| referred(reference, other));
-            if let Some((_, number)) = targets.find(|(target, _)| target == subject) {
-                return Err(referenced(subject, number));
+            if let Some(target) = targets.find(|target| target.subject == *subject) {
+                return Err(referenced(subject, target.number));
             }
         }
         Ok(())

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use arrow_schema::DataType;
 use strandline_columns::join::join;
-use strandline_columns::types::pair_of;
+use strandline_columns::types::{MapTypes, map_types};
 use strandline_iceberg::fields::{ColumnAnnotations, ColumnRole, short_name};
 use strandline_iceberg::schema::{Field, FieldIdAllocator, PrimitiveType, Type, is_untyped};
 
@@ -100,7 +100,7 @@ fn with_role(field: Field, kind: &DataType, notes: &mut ColumnAnnotations) -> Fi
 
 /// Removes the always-null nested fields from a field built from `kind`.
 fn without_nulls(field: Field, kind: &DataType, annotations: &mut ColumnAnnotations) -> Field {
-    let kind = match (field.kind, kind, pair_of(kind)) {
+    let kind = match (field.kind, kind, map_types(kind)) {
         (Type::Struct(_), ..) if is_untyped(kind) => Type::Plain(PrimitiveType::String),
         (Type::Struct(fields), DataType::Struct(kinds), _) => {
             let typed_fields = fields.into_iter().zip(kinds).filter(|(_, kind)| !kind.data_type().is_null());
@@ -109,7 +109,7 @@ fn without_nulls(field: Field, kind: &DataType, annotations: &mut ColumnAnnotati
         (Type::List(item), DataType::List(kind), _) => {
             Type::List(Box::new(without_nulls(*item, kind.data_type(), annotations)))
         }
-        (Type::Map(key, value), _, Some((_, kind))) => {
+        (Type::Map(key, value), _, Some(MapTypes { value: kind, .. })) => {
             Type::Map(key, Box::new(without_nulls(*value, kind, annotations)))
         }
         (made, ..) => made,
@@ -163,7 +163,7 @@ fn widen(
         }
         (Type::List(item), DataType::List(new)) => widen(&mut item.kind, new.data_type(), annotations, ids)?,
         (Type::Map(key, value), DataType::Map(..)) => {
-            let (new_key, new_value) = pair_of(kind)?;
+            let MapTypes { key: new_key, value: new_value } = map_types(kind)?;
             let old_key = key.kind.clone();
             // Map keys cannot change type.
             widen(&mut key.kind, new_key, annotations, ids).filter(|()| key.kind == old_key)?;

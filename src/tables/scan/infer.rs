@@ -188,11 +188,11 @@ impl TopicScan {
             self.scan_schema.infer_from_value(&mut inference, value);
             Ok(())
         })?;
-        let (schema, untyped) = inference.finish(rows, &Fields::empty())?;
-        if self.scan_schema.is_json_list && lists::is_untyped(&schema) {
+        let inferred = inference.finish(rows, &Fields::empty())?;
+        if self.scan_schema.is_json_list && lists::is_untyped(&inferred.schema) {
             return Ok(lists::schema_of(DataType::Null));
         }
-        Ok(Schema::new(with_untyped(schema.fields(), &untyped)))
+        Ok(Schema::new(with_untyped(inferred.schema.fields(), &inferred.untyped_fields)))
     }
 
     /// Infers the columns of schema-encoded values, or the key column for [`ColumnForm::Key`], from about `rows`

@@ -42,7 +42,7 @@ pub(super) fn infer_from(payloads: Payloads<'_>, date_fields: &DateFields) -> Re
         inference.push(key);
         Ok(())
     })?;
-    let (schema, _) = inference.finish(0, &Fields::empty())?;
+    let schema = inference.finish(0, &Fields::empty())?.schema;
     Ok(schema.fields().iter().map(|field| Field::new(field.name(), settled(field.data_type()), true)).collect())
 }
 

@@ -67,7 +67,7 @@ fn newest_indexes(source: SharedScanSource) -> Result<HashSet<(SchemaKey, Vec<us
     let mut found = HashSet::new();
     scan.within(&ends).for_each_payload(ColumnForm::Value, &mut |data, header| {
         if let Ok((key, framed)) = framing::split(data, header) {
-            found.extend(framed.message().ok().map(|(indexes, _)| (key, framing::path(indexes))));
+            found.extend(framed.message().ok().map(|payload| (key, framing::path(payload.indexes))));
         }
         Ok(())
     })?;

@@ -311,8 +311,9 @@ impl RecordSender<'_> {
             encoded.extend_from_slice(declared.prefix());
             let json = str::from_utf8(value).map_err(|_| "it is not UTF-8".to_owned());
             let mut warnings = FieldWarnings::new();
-            let written = json
-                .and_then(|json| declared.write(Datum::Json(json), TypeCoercion::Exact, &mut encoded, &mut warnings));
+            let written = json.and_then(|json| {
+                declared.write(Datum::Json(json), TypeCoercion::Lossless, &mut encoded, &mut warnings)
+            });
             if let Err(problem) = written {
                 return self.fail_after_deliveries(problem).await;
             }

@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use strandline_registry::client::RegistryError;
+use strandline_registry::client::{RegistryError, VersionDefinition};
 use strandline_registry::{Definition, SchemaType};
 
 use super::answer::{Page, Params, Problem, Rows};
@@ -89,13 +89,14 @@ pub(super) async fn get(
     let versions = console.with_registry_timeout(registry.version_numbers(&name)).await?;
     let version = selection.version.or(versions.last().copied());
     let version = version.ok_or_else(|| Problem::missing(format!("there is no subject {name}")))?;
-    let (id, schema) = console.with_registry_timeout(registry.version(&name, version)).await?;
+    let VersionDefinition { id, definition: schema } =
+        console.with_registry_timeout(registry.version(&name, version)).await?;
 
     let before = versions.iter().copied().rfind(|number| *number < version);
     let new = pretty_print(&schema);
     // The first version is compared with itself, so that no line is marked as changed.
     let old = match before {
-        Some(before) => pretty_print(&console.with_registry_timeout(registry.version(&name, before)).await?.1),
+        Some(before) => pretty_print(&console.with_registry_timeout(registry.version(&name, before)).await?.definition),
         None => new.clone(),
     };
 

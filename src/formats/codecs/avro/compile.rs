@@ -91,14 +91,14 @@ impl<'a> Compiler<'a> {
             (_, Some(Logical::Date), Date32 | Date64 | Timestamp(_, None)) => true,
             (_, Some(Logical::Time(_)), Time32(_) | Time64(_)) => true,
             // A naive timestamp is treated as UTC, as everywhere in Strandline.
-            (_, Some(Logical::Timestamp(_, is_utc)), Timestamp(_, zone)) => {
+            (_, Some(Logical::Timestamp { is_utc, .. }), Timestamp(_, zone)) => {
                 is_utc || self.converts_zones || matches!(zone.as_deref(), None | Some("UTC" | "+00:00"))
             }
             (_, Some(Logical::Uuid), _) if is_text => true,
             (_, Some(Logical::Decimal { .. }), _) => column.is_numeric(),
             // Unless conversion is enabled, a decimal column matches only a decimal field.
             _ if column.is_decimal() && !self.converts_decimals => false,
-            (_, Some(Logical::Timestamp(..) | Logical::Date), _) if column.is_integer() => true,
+            (_, Some(Logical::Timestamp { .. } | Logical::Date), _) if column.is_integer() => true,
             (Kind::Int | Kind::Long, ..) => {
                 !self.has_fractions && (column.is_integer() || may_be_whole(&column) && logical.is_none())
             }
@@ -110,7 +110,10 @@ impl<'a> Compiler<'a> {
             (Kind::String | Kind::Enum(_), ..) => is_text,
             (Kind::Bytes, ..) => is_text || is_binary,
             (Kind::Fixed(_), ..) => is_binary,
-            (Kind::Record(record), _, Struct(fields)) => return self.record(record, fields, merged_type, false),
+            (Kind::Record(record), _, Struct(fields)) => {
+                let has_choice = false;
+                return self.record(record, fields, merged_type, has_choice);
+            }
             (Kind::Array(items), ..) => {
                 let item = item_of(&column).ok_or_else(misfit)?;
                 let merged_type = merged_part(merged_type, None, item.data_type());
@@ -214,7 +217,9 @@ impl<'a> Compiler<'a> {
         {
             let branch_index = |name: &str| {
                 let names = || branch_ids.iter().map(|branch| branch_names(schema.kind(*branch)));
-                names().position(|(_, full)| full == name).or_else(|| names().position(|(short, _)| short == name))
+                names()
+                    .position(|branch| branch.full == name)
+                    .or_else(|| names().position(|branch| branch.short == name))
             };
             let indexes: Option<Vec<usize>> = fields.iter().map(|field| branch_index(field.name())).collect();
             if let Some(indexes) = indexes.filter(|indexes| !indexes.is_empty()) {

@@ -10,16 +10,22 @@ use strandline_registry::document::Document;
 use crate::avro::compile::Change;
 use crate::avro::schema_proposal::has_decimal;
 use crate::column_hints::{has_fractions, may_be_text};
-use strandline_columns::types::{flat, item_of, pair_of};
+use strandline_columns::types::{flat, item_of, map_types};
 
-/// Returns the schema text with `changes` applied and everything else preserved. If a field's type is replaced, also
-/// returns the reason for the first replacement. A decimal column promotes an integer field to `double` only if
-/// `converts_decimals` is set.
+/// The next version of a schema.
+pub(crate) struct EvolvedSchema {
+    pub(crate) text: String,
+    /// If a field's type was replaced, the reason for the first replacement.
+    pub(crate) replace_reason: Option<String>,
+}
+
+/// Returns the schema with `changes` applied and everything else preserved. A decimal column promotes an integer field
+/// to `double` only if `converts_decimals` is set.
 pub(crate) fn changed(
     schema: &AvroSchema,
     changes: &[Change],
     converts_decimals: bool,
-) -> Result<(String, Option<String>), String> {
+) -> Result<EvolvedSchema, String> {
     let text = schema.text();
     let mut root = Document::parse(text.as_bytes())?.root().clone();
 
@@ -59,7 +65,7 @@ pub(crate) fn changed(
         }
     }
 
-    Ok((root.to_string(), replace_reason))
+    Ok(EvolvedSchema { text: root.to_string(), replace_reason })
 }
 
 /// Widens the null type in a non-record schema to the type in `new`. Returns the new schema text, or `None` if there is
@@ -207,7 +213,7 @@ fn avro_type(kind: &DataType, column: &str, path: &str, taken: &mut HashSet<Stri
             json!({"type": "array", "items": or_null(avro_type(item.data_type(), "item", &path, taken)?)})
         }
         kind @ Map(..) => {
-            let (_, values) = pair_of(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
+            let values = map_types(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?.value;
             json!({"type": "map", "values": or_null(avro_type(values, "value", &path, taken)?)})
         }
         Struct(fields) => {

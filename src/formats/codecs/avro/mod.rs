@@ -16,7 +16,7 @@ use arrow_buffer::i256;
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 use strandline_registry::protobuf::wire::{Reader, unzigzag};
 
-use crate::avro::plan::{Fields, Read, Top, Whole};
+use crate::avro::plan::{Fields, Read, Top, Whole, WriterField};
 use crate::budget::{Budget, STEP};
 use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
@@ -112,11 +112,11 @@ impl<'a, 's> Input<'a, 's> {
     pub(crate) fn fields(&mut self, fields: &Fields, columns: &mut [Cells]) -> Decoded {
         for field in &fields.writer_fields {
             match field {
-                Ok((index, read)) => self.cell(read, &mut columns[*index])?,
-                Err(id) => self.skip(*id, 0)?,
+                WriterField::Column { index, read } => self.cell(read, &mut columns[*index])?,
+                WriterField::Skip(id) => self.skip(*id, 0)?,
             }
         }
-        fields.missing.iter().for_each(|(index, preset)| preset.push(&mut columns[*index]));
+        fields.missing.iter().for_each(|column| column.default.push(&mut columns[column.index]));
         Ok(())
     }
 

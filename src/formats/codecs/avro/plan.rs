@@ -7,7 +7,7 @@ use arrow_buffer::i256;
 use arrow_schema::{DataType, Field, Fields as Columns};
 use strandline_registry::avro::{AvroSchema, Kind, TypeId};
 
-use crate::avro::types::{BRANCH, branch_names, branches};
+use crate::avro::types::{BRANCH, BranchNames, branch_names, branches};
 use crate::cells::{Cells, Store};
 use crate::debezium::METADATA_ROLE;
 use crate::decoded::{Decoded, MISFIT, VALUE};
@@ -60,13 +60,21 @@ pub(crate) enum Read {
     JsonBranch(TypeId, TypeId),
 }
 
+/// What to do with a field of the writer schema.
+#[derive(Debug)]
+pub(crate) enum WriterField {
+    /// Decode the field into the column at `index`.
+    Column { index: usize, read: Read },
+    /// Skip a value of this type.
+    Skip(TypeId),
+}
+
 /// How to decode a record's fields into columns.
 #[derive(Debug)]
 pub(crate) struct Fields {
-    /// One entry per field, in writer order: the column index and its plan, or the type to skip.
-    pub(crate) writer_fields: Vec<Result<(usize, Read), TypeId>>,
-    /// The columns that are missing from the writer schema, with their default values.
-    pub(crate) missing: Vec<(usize, Preset)>,
+    /// One entry per field, in writer order.
+    pub(crate) writer_fields: Vec<WriterField>,
+    pub(crate) missing: Vec<MissingColumn>,
 }
 
 /// How to decode a top-level value into a row.
@@ -90,6 +98,13 @@ pub(crate) struct Targets<'a> {
     by_name: HashMap<&'a str, usize>,
 }
 
+/// A column that the writer schema lacks.
+#[derive(Debug)]
+pub(crate) struct MissingColumn {
+    pub(crate) index: usize,
+    pub(crate) default: Preset,
+}
+
 impl<'a> Targets<'a> {
     pub(crate) fn new(fields: &'a Columns) -> Targets<'a> {
         Targets { fields, by_name: by_name(fields) }
@@ -107,9 +122,10 @@ impl<'a> Targets<'a> {
         (0..self.fields.len()).filter(|index| !used.contains(index)).collect()
     }
 
-    /// Returns the index and default value of each column that is not in `used`.
-    pub(crate) fn missing(&self, used: impl Iterator<Item = usize>) -> Vec<(usize, Preset)> {
-        self.unused_columns(used).into_iter().map(|index| (index, Preset::for_column(&self.fields[index]))).collect()
+    /// Returns the columns that are not in `used`.
+    pub(crate) fn missing(&self, used: impl Iterator<Item = usize>) -> Vec<MissingColumn> {
+        let unused = self.unused_columns(used).into_iter();
+        unused.map(|index| MissingColumn { index, default: Preset::for_column(&self.fields[index]) }).collect()
     }
 
     /// Resolves column aliases against a schema's field `names`. A column with aliases maps to the first alias that the
@@ -141,7 +157,7 @@ impl<'a> Targets<'a> {
 
     /// Returns the column index for a union branch.
     fn branch(&self, kind: &Kind) -> Option<usize> {
-        let (short, full) = branch_names(kind);
+        let BranchNames { short, full } = branch_names(kind);
         let find = |name: &str, note: &str| {
             let has_note = |index: &usize| self.fields[*index].metadata().get(BRANCH).is_some_and(|own| own == note);
             self.by_name.get(name).copied().filter(has_note)
@@ -180,7 +196,7 @@ pub(crate) fn whole(
             (column, _) => column,
         };
         let Some(index) = column else {
-            unmapped_fields.push(if has_several_branches { branch_names(kind).0 } else { VALUE }.to_owned());
+            unmapped_fields.push(if has_several_branches { branch_names(kind).short } else { VALUE }.to_owned());
             return Ok(Top::Skip(id));
         };
         Ok(Top::Column(index, compile(schema, id, &mut cells[index])?))
@@ -247,7 +263,7 @@ fn compile_non_union(schema: &AvroSchema, id: TypeId, cells: &mut Cells) -> Deco
         (Some(Logical::Date), DataType::Date32) => return Ok(Read::Within(range_of(&kind))),
         (None, DataType::Date32) if avro_type.kind == Kind::Int => return Ok(Read::Within(range_of(&kind))),
         (None, DataType::Timestamp(..)) if is_integer => return Ok(Read::Within(range_of(&kind))),
-        (Some(Logical::Timestamp(source_unit, is_utc)), DataType::Timestamp(unit, zone))
+        (Some(Logical::Timestamp { unit: source_unit, is_utc }), DataType::Timestamp(unit, zone))
             if is_utc == zone.is_some() =>
         {
             let range = range_of(&kind);
@@ -315,16 +331,20 @@ pub(crate) fn record(
 ) -> Decoded<Fields> {
     let Kind::Record(record) = schema.kind(id) else { return Err("its schema is not a record") };
     let targets = targets.for_fields(record.fields.iter().map(|field| field.name.as_str()));
-    // Each writer field is either `Ok` with its column and plan, or `Err` with the type to skip.
     let mut writer_fields = Vec::with_capacity(record.fields.len());
     for field in &record.fields {
         writer_fields.push(match targets.field(&field.name) {
-            Some(index) => Ok((index, compile(schema, field.schema, &mut columns[index])?)),
+            Some(index) => WriterField::Column { index, read: compile(schema, field.schema, &mut columns[index])? },
             None => {
                 unmapped_fields.push(field.name.clone());
-                Err(field.schema)
+                WriterField::Skip(field.schema)
             }
         });
     }
-    Ok(Fields { missing: targets.missing(writer_fields.iter().flatten().map(|(index, _)| *index)), writer_fields })
+
+    let used_columns = writer_fields.iter().filter_map(|field| match field {
+        WriterField::Column { index, .. } => Some(*index),
+        WriterField::Skip(_) => None,
+    });
+    Ok(Fields { missing: targets.missing(used_columns), writer_fields })
 }

@@ -26,7 +26,7 @@ use strandline_registry::difference::SchemaPair;
 use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
 use crate::avro::compile::{Compiler, Misfit, is_nullable};
-use crate::avro::evolve::{changed, generate_schema, widened};
+use crate::avro::evolve::{EvolvedSchema, changed, generate_schema, widened};
 use crate::avro::types::branches;
 use crate::column_hints::{merged, merged_field};
 use crate::declared::view::View;
@@ -106,7 +106,8 @@ async fn find_or_register(
     let (definition, parsed) = match latest.as_ref().map(|latest| (latest, &*latest.parsed)) {
         Some((latest, ParsedSchema::Avro(schema))) => {
             let mut compiler = Compiler::new(schema, converts_decimals);
-            let (text, replace_reason) = match compiler.compile(schema.root(), &row_type, &merged_type) {
+            let EvolvedSchema { text, replace_reason } = match compiler.compile(schema.root(), &row_type, &merged_type)
+            {
                 Ok(view) if compiler.changes.is_empty() => {
                     return declared_rows(latest.parsed.clone(), latest.id, view);
                 }
@@ -119,7 +120,10 @@ async fn find_or_register(
                     let root_name = schema.kind(schema.root()).named().map(|named| named.name.clone());
                     let generated = generate(&root_name.unwrap_or_else(|| Name::new(&record_name(topic), "")))?;
                     let wider = if is_whole_value { widened(schema, generated.clone()) } else { None };
-                    wider.map_or_else(|| (generated.to_string(), Some(reason)), |text| (text, None))
+                    match wider {
+                        Some(text) => EvolvedSchema { text, replace_reason: None },
+                        None => EvolvedSchema { text: generated.to_string(), replace_reason: Some(reason) },
+                    }
                 }
                 Err(Misfit::Field(reason)) => return Err(invalid(reason)),
             };

@@ -46,7 +46,7 @@ impl Input<'_, '_> {
             return self.json(id, out, depth);
         }
 
-        let (_, name) = branch_names(schema.kind(id));
+        let name = branch_names(schema.kind(id)).full;
         self.budget.charge_growth(name.len() + STEP)?;
         out.push(b'{');
         put_name(out, &name);

@@ -68,10 +68,18 @@ pub(crate) fn branches(schema: &AvroSchema, id: TypeId) -> impl Iterator<Item = 
     branches.iter().copied().chain(own).filter(|branch| !matches!(schema.kind(*branch), Kind::Null))
 }
 
-/// Returns the short and the full name of a branch.
-pub(crate) fn branch_names(kind: &Kind) -> (&str, String) {
-    kind.named()
-        .map_or_else(|| (kind.word(), kind.word().to_owned()), |named| (&named.name.name, named.name.to_string()))
+/// The names of a union branch.
+pub(crate) struct BranchNames<'a> {
+    pub(crate) short: &'a str,
+    /// The name with its namespace, if it has one.
+    pub(crate) full: String,
+}
+
+pub(crate) fn branch_names(kind: &Kind) -> BranchNames<'_> {
+    match kind.named() {
+        Some(named) => BranchNames { short: &named.name.name, full: named.name.to_string() },
+        None => BranchNames { short: kind.word(), full: kind.word().to_owned() },
+    }
 }
 
 /// Groups types by name, in order of first occurrence.
@@ -100,11 +108,11 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     let mut ambiguous = HashSet::new();
     for (schema, id) in types {
         let mut seen = HashSet::new();
-        let names = branches(schema, *id).map(|branch| branch_names(schema.kind(branch)).0);
+        let names = branches(schema, *id).map(|branch| branch_names(schema.kind(branch)).short);
         ambiguous.extend(names.filter(|name| !seen.insert(*name)));
     }
     let groups = grouped(branch_types.map(|(schema, branch)| {
-        let (short, full) = branch_names(schema.kind(branch));
+        let BranchNames { short, full } = branch_names(schema.kind(branch));
         let name = if ambiguous.contains(short) { full } else { short.to_owned() };
         (name, (schema, branch))
     }));
@@ -114,7 +122,7 @@ fn kind_of(types: &[TypeInSchema<'_>], enclosing: &mut Records) -> DataType {
     enclosing.column((address + 1, id), groups.len(), |enclosing| {
         let fields = groups.iter().map(|(name, types)| {
             let (schema, branch) = types[0];
-            let is_full = ambiguous.contains(branch_names(schema.kind(branch)).0);
+            let is_full = ambiguous.contains(branch_names(schema.kind(branch)).short);
             marked(name, non_union_column_type(types, enclosing), BRANCH, if is_full { name } else { "" })
         });
         DataType::Struct(fields.collect())

@@ -228,7 +228,7 @@ impl Connect {
             (Connect::Logical(Logical::Decimal { scale, .. }), Some(b'"')) => {
                 out.extend_from_slice(decimal(&decode_base64()?, *scale)?.as_bytes());
             }
-            (Connect::Logical(logical @ (Logical::Date | Logical::Time(_) | Logical::Timestamp(..))), _) => {
+            (Connect::Logical(logical @ (Logical::Date | Logical::Time(_) | Logical::Timestamp { .. })), _) => {
                 match str::from_utf8(value).ok().and_then(|text| text.parse().ok()) {
                     Some(number) => text(&logical.shown(number)?, out, 1),
                     None => out.extend_from_slice(value),

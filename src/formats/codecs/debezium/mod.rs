@@ -128,7 +128,9 @@ impl MetadataColumns {
                     cells.complete_cell();
                 }
                 (Some(time), Store::Text(_)) => {
-                    cells.push_bytes(Logical::Timestamp(TimeUnit::Millisecond, true).shown(time)?.as_bytes())?;
+                    cells.push_bytes(
+                        Logical::Timestamp { unit: TimeUnit::Millisecond, is_utc: true }.shown(time)?.as_bytes(),
+                    )?;
                 }
                 _ => cells.push_overflow(budget)?,
             }

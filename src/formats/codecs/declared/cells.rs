@@ -20,18 +20,24 @@ use crate::EncodeResult;
 use crate::texts::nanos;
 use crate::write_cells::{as_text, is_nan, is_null};
 
+/// Identifies the cells of a union that stand for a key missing from a dict.
+#[derive(Clone, Copy)]
+struct AbsentKeys<'a> {
+    absent_type_id: i8,
+    cell_type_ids: &'a [i8],
+}
+
 /// An array, already cast to its widest type, read through a [`View`].
 pub(super) struct Cells<'a> {
     column: &'a ArrayRef,
     nulls: Option<&'a NullBuffer>,
     /// The datum that a null cell produces.
     null: Datum<'static>,
-    /// The union type ID that marks a key missing from a dict, and the type ID of every cell.
-    absent: Option<(i8, &'a [i8])>,
+    absent: Option<AbsentKeys<'a>>,
     values: Values<'a>,
 }
 
-/// An array's downcast values. `Timestamp` also stores the nanoseconds per unit and whether the type has a time zone.
+/// An array's downcast values.
 enum Values<'a> {
     Null,
     Bool(&'a BooleanArray),
@@ -42,7 +48,11 @@ enum Values<'a> {
     Bytes(&'a LargeBinaryArray),
     Decimal(&'a [i128], i8),
     Date(&'a [i32]),
-    Timestamp(&'a [i64], i128, bool),
+    Timestamp {
+        values: &'a [i64],
+        nanos_per_unit: i128,
+        has_zone: bool,
+    },
     /// Any other scalar type, handled on the slow path.
     Rare(&'a View),
     Record(Vec<(&'a str, Cells<'a>)>),
@@ -63,7 +73,8 @@ impl<'a> Cells<'a> {
         if let View::NullAsNan(inner) = view {
             return Cells { null: Datum::Float(f64::NAN), ..Cells::new(inner, column) };
         }
-        let absent = absent_id(column.data_type()).map(|id| (id, &column.as_union().type_ids()[..]));
+        let absent = absent_id(column.data_type())
+            .map(|absent_type_id| AbsentKeys { absent_type_id, cell_type_ids: column.as_union().type_ids() });
         Cells { column, nulls: column.nulls(), null: Datum::Null, absent, values: Values::new(view, column) }
     }
 
@@ -78,7 +89,7 @@ impl<'a> Cells<'a> {
     /// Returns whether this field is missing from the dict in `row`.
     #[inline(always)]
     pub(super) fn is_absent(&self, row: usize) -> bool {
-        self.absent.is_some_and(|(id, ids)| ids[row] == id)
+        self.absent.is_some_and(|absent| absent.cell_type_ids[row] == absent.absent_type_id)
     }
 
     pub(super) fn is_null(&self, row: usize) -> bool {
@@ -99,7 +110,9 @@ impl<'a> Cells<'a> {
             Values::Bytes(values) => Datum::Bytes(values.value(row)),
             Values::Decimal(values, scale) => Datum::Decimal(values[row], *scale),
             Values::Date(values) => Datum::Date(i128::from(values[row]) * DAY),
-            Values::Timestamp(values, unit, has_zone) => Datum::Timestamp(i128::from(values[row]) * unit, *has_zone),
+            Values::Timestamp { values, nanos_per_unit, has_zone } => {
+                Datum::Timestamp { nanos: i128::from(values[row]) * nanos_per_unit, has_zone: *has_zone }
+            }
             _ => return self.uncommon_cell(row, &mut take),
         };
         take(datum)
@@ -230,8 +243,12 @@ impl<'a> Values<'a> {
                 Values::Choices(choices.iter().map(|(index, view)| (*index, Cells::new(view, column))).collect())
             }
             (View::Single(Date32), Int32) => Values::Date(column.as_primitive::<Int32Type>().values()),
-            (View::Single(Date64), Int64) => Values::Timestamp(longs(), nanos(1, TimeUnit::Millisecond), false),
-            (View::Single(Timestamp(unit, zone)), Int64) => Values::Timestamp(longs(), nanos(1, *unit), zone.is_some()),
+            (View::Single(Date64), Int64) => {
+                Values::Timestamp { values: longs(), nanos_per_unit: nanos(1, TimeUnit::Millisecond), has_zone: false }
+            }
+            (View::Single(Timestamp(unit, zone)), Int64) => {
+                Values::Timestamp { values: longs(), nanos_per_unit: nanos(1, *unit), has_zone: zone.is_some() }
+            }
             (View::Single(Time64(_) | Duration(_)), _) => Values::Rare(view),
             (View::Single(_) | View::Key, Boolean) => Values::Bool(column.as_boolean()),
             (View::Single(_) | View::Key, Int64) => Values::Int(longs()),

@@ -39,8 +39,13 @@ pub enum Datum<'a> {
     Date(i128),
     /// A time since midnight.
     Time(i128),
-    /// A time relative to the Unix epoch, and whether it had a time zone.
-    Timestamp(i128, bool),
+    /// A date and time.
+    Timestamp {
+        /// Nanoseconds since the Unix epoch.
+        nanos: i128,
+        /// Whether the value has a time zone, in which case `nanos` is in UTC.
+        has_zone: bool,
+    },
     /// A duration.
     Duration(i128),
     /// A list.
@@ -154,7 +159,7 @@ impl Datum<'_> {
             Datum::Uuid(bytes) => write::uuid(bytes, out),
             Datum::Date(nanos) => time::date((nanos / DAY).try_into().ok()?, out)?,
             Datum::Time(nanos) => time::time_of_day(parts(nanos)?, Style::Value, out)?,
-            Datum::Timestamp(nanos, is_utc) => time::moment(parts(nanos)?, is_utc, Style::Value, out)?,
+            Datum::Timestamp { nanos, has_zone } => time::moment(parts(nanos)?, has_zone, Style::Value, out)?,
             Datum::Duration(nanos) => time::duration(nanos, Style::Value, out),
             _ => return None,
         }
@@ -176,7 +181,7 @@ impl fmt::Display for Datum<'_> {
             Datum::Bytes(_) => "the bytes ",
             Datum::Uuid(_) => "the UUID ",
             Datum::Date(_) => "the date ",
-            Datum::Time(_) | Datum::Timestamp(..) => "the time ",
+            Datum::Time(_) | Datum::Timestamp { .. } => "the time ",
             Datum::Duration(_) => "the duration ",
             _ => "",
         };

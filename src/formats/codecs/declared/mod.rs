@@ -331,9 +331,9 @@ impl DeclaredSchema {
                 }
                 // A reference needs the import's version number, which only a lookup returns.
                 if !registry.settings().auto_register || *name != subject {
-                    let version;
-                    (id, version) = registry.look_up(name, &definition).await?;
-                    references.push(Reference { name: name.clone(), subject: name.clone(), version });
+                    let found = registry.look_up(name, &definition).await?;
+                    id = found.id;
+                    references.push(Reference { name: name.clone(), subject: name.clone(), version: found.version });
                 }
             }
 

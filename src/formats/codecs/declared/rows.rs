@@ -14,12 +14,18 @@ use crate::ValueMismatch;
 use crate::decoded::VALUE;
 use crate::write_cells::{recast, widest};
 
+#[derive(Debug)]
+struct SourceColumn {
+    /// The column's index in the table.
+    index: usize,
+    cast_to: DataType,
+}
+
 /// A plan for encoding rows as keys or values with a schema.
 #[derive(Debug)]
 pub struct DeclaredRows {
     declared: Arc<DeclaredSchema>,
-    /// Each column's index in the table, and the type that it is cast to.
-    columns: Vec<(usize, DataType)>,
+    columns: Vec<SourceColumn>,
     /// The view of the single column if `is_single_column` is set, otherwise the view of a struct of all columns.
     view: View,
     is_single_column: bool,
@@ -30,38 +36,34 @@ pub struct DeclaredRows {
 }
 
 impl DeclaredRows {
-    /// Creates a plan for `columns`, each paired with its index in the table. With `alone`, the single column is the
-    /// whole value, unless the schema is a record that has a field with the column's name.
-    pub fn new(declared: Arc<DeclaredSchema>, columns: &[(usize, &Field)], alone: bool) -> DeclaredRows {
+    /// Creates a plan for `columns`, each paired with its index in the table. With `is_whole_value`, the single column
+    /// is the whole value, unless the schema is a record that has a field with the column's name.
+    pub fn new(declared: Arc<DeclaredSchema>, columns: &[(usize, &Field)], is_whole_value: bool) -> DeclaredRows {
         let is_field = |column: &Field| declared.fields().is_some_and(|names| names.contains(column.name()));
-        let (whole, is_alone) = match columns {
-            [(_, only)] if alone && !is_field(only) => (Field::clone(only), true),
+        let (whole, is_single_column) = match columns {
+            [(_, only)] if is_whole_value && !is_field(only) => (Field::clone(only), true),
             _ => {
                 let fields: Fields = columns.iter().map(|(_, field)| Field::clone(field)).collect();
                 (Field::new(VALUE, DataType::Struct(fields), false), false)
             }
         };
         let view = View::for_field(&whole, declared.is_json());
-        DeclaredRows::from_view(declared, columns, view, is_alone)
+        DeclaredRows::from_view(declared, columns, view, is_single_column)
     }
 
-    /// Creates a plan from an existing view: of the single column if `is_alone` is set, otherwise of a struct of all
-    /// columns.
+    /// Creates a plan from an existing view: of the single column if `is_single_column` is set, otherwise of a struct
+    /// of all columns.
     pub(crate) fn from_view(
         declared: Arc<DeclaredSchema>,
         columns: &[(usize, &Field)],
         view: View,
-        is_alone: bool,
+        is_single_column: bool,
     ) -> DeclaredRows {
-        let columns = columns.iter().map(|(index, field)| (*index, widest(field.data_type()))).collect();
-        DeclaredRows {
-            declared,
-            columns,
-            view,
-            is_single_column: is_alone,
-            writes_null: false,
-            warnings: Mutex::default(),
-        }
+        let columns = columns
+            .iter()
+            .map(|(index, field)| SourceColumn { index: *index, cast_to: widest(field.data_type()) })
+            .collect();
+        DeclaredRows { declared, columns, view, is_single_column, writes_null: false, warnings: Mutex::default() }
     }
 
     /// Sets whether a null in a single-column value is encoded with the schema.
@@ -83,7 +85,7 @@ impl DeclaredRows {
     /// # Errors
     /// Fails if the batch's columns differ from the columns that the plan was created for.
     pub fn prepared(&self, batch: &RecordBatch) -> Result<ArrayRef, ArrowError> {
-        let cast = self.columns.iter().map(|(index, kind)| recast(batch.column(*index), kind));
+        let cast = self.columns.iter().map(|column| recast(batch.column(column.index), &column.cast_to));
         let columns: Vec<ArrayRef> = cast.collect::<Result<_, _>>()?;
         if let ([only], true) = (&columns[..], self.is_single_column) {
             return Ok(only.clone());
@@ -96,13 +98,13 @@ impl DeclaredRows {
     pub fn writer<'a>(&'a self, prepared: &'a ArrayRef) -> RowWriter<'a> {
         let cells = Cells::new(&self.view, prepared);
         let types = &self.declared.types;
-        let ordered = match (&types.nodes[types.root].kind, cells.fields()) {
+        let field_order = match (&types.nodes[types.root].kind, cells.fields()) {
             (Type::Record(record), Some(columns)) if !self.declared.is_json() => {
-                columns_by_field(record, columns).map(|order| (record, order))
+                columns_by_field(record, columns).map(|column_indexes| FieldOrder { record, column_indexes })
             }
             _ => None,
         };
-        RowWriter { rows: self, cells, field_order: ordered, out: Vec::new() }
+        RowWriter { rows: self, cells, field_order, out: Vec::new() }
     }
 }
 
@@ -120,13 +122,19 @@ fn columns_by_field(record: &Record, columns: &[(&str, Cells<'_>)]) -> Option<Ve
     Some(order)
 }
 
+/// A record whose fields were matched to the columns in advance.
+struct FieldOrder<'a> {
+    record: &'a Record,
+    /// The column of each field, if it has one.
+    column_indexes: Vec<Option<usize>>,
+}
+
 /// Writes the rows of one batch.
 pub struct RowWriter<'a> {
     rows: &'a DeclaredRows,
     cells: Cells<'a>,
-    /// Fast path: the schema's record and each field's column index. If `None`, fields are matched by name in every
-    /// row.
-    field_order: Option<(&'a Record, Vec<Option<usize>>)>,
+    /// Enables the fast path. If `None`, fields are matched by name in every row.
+    field_order: Option<FieldOrder<'a>>,
     out: Vec<u8>,
 }
 
@@ -136,8 +144,8 @@ impl RowWriter<'_> {
     /// # Errors
     /// Returns a message that names the mismatched field, its value and its type.
     pub fn write(&mut self, row: usize) -> Result<Option<&[u8]>, ValueMismatch> {
-        let DeclaredRows { declared, is_single_column: is_alone, writes_null, warnings, .. } = self.rows;
-        if *is_alone && !writes_null && self.cells.is_null(row) {
+        let DeclaredRows { declared, is_single_column, writes_null, warnings, .. } = self.rows;
+        if *is_single_column && !writes_null && self.cells.is_null(row) {
             return Ok(None);
         }
 
@@ -147,12 +155,11 @@ impl RowWriter<'_> {
 
         let mut row_warnings = FieldWarnings::new();
         match (&self.field_order, self.cells.fields()) {
-            // Fast path: the columns were matched to the record's fields in advance.
-            (Some((record, order)), Some(columns)) => {
-                let cells = order.iter().map(|index| index.map(|index| &columns[index].1));
+            (Some(FieldOrder { record, column_indexes }), Some(columns)) => {
+                let cells = column_indexes.iter().map(|index| index.map(|index| &columns[index].1));
                 write::write_row(declared, record, cells, row, out, &mut row_warnings).map_err(described)?;
             }
-            _ => self.cells.cell(row, |datum| declared.write(datum, TypeCoercion::Exact, out, &mut row_warnings))?,
+            _ => self.cells.cell(row, |datum| declared.write(datum, TypeCoercion::Lossless, out, &mut row_warnings))?,
         }
 
         if !row_warnings.is_empty() {

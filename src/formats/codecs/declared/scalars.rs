@@ -14,7 +14,7 @@ use strandline_registry::protobuf::wire::{put_number, put_varint, zigzag};
 use super::datum::{DAY, Datum, SECOND};
 use super::model::is_equal;
 use super::types::{Node, Type};
-use super::write::{TypeCoercion, Writer};
+use super::write::{SuspiciousTime, TypeCoercion, Writer};
 use crate::avro::wire::{long, put_decimal};
 use crate::texts::{decimal, nanos};
 
@@ -22,7 +22,7 @@ impl Writer<'_> {
     /// Writes a scalar as the type of `node`, converting it if the coercion mode allows. Returns `None` if the value
     /// does not fit.
     pub(super) fn scalar(&mut self, node: &Node, datum: Datum<'_>) -> Option<()> {
-        let allows_conversion = self.coercion == TypeCoercion::Exact;
+        let allows_conversion = self.coercion == TypeCoercion::Lossless;
         match (&node.kind, datum) {
             (Type::Text, Datum::Text(_)) | (Type::Null, Datum::Null) | (Type::Bool, Datum::Bool(_))
                 if self.schema_type == Json =>
@@ -43,7 +43,7 @@ impl Writer<'_> {
             }
             (Type::Double, _) if self.schema_type == Json => Datum::Float(self.double(datum)?).put_json(self.out)?,
             (Type::Double, _) => self.out.extend_from_slice(&self.double(datum)?.to_le_bytes()),
-            (Type::Float, _) if self.coercion != TypeCoercion::Own => {
+            (Type::Float, _) if self.coercion != TypeCoercion::None => {
                 let float = self.float(datum)?;
                 self.out.extend_from_slice(&float.to_le_bytes());
             }
@@ -150,7 +150,7 @@ impl Writer<'_> {
             Datum::Digits(digits) => self.is_from_json && digits.contains(['.', 'e', 'E']),
             _ => false,
         };
-        let may_round = is_floating_point && self.coercion == TypeCoercion::Exact && float.is_finite();
+        let may_round = is_floating_point && self.coercion == TypeCoercion::Lossless && float.is_finite();
         let is_exact = f64::from(float) == number || number.is_nan();
         (may_round || is_exact || float.to_string().parse() == Ok(number)).then_some(float)
     }
@@ -159,13 +159,13 @@ impl Writer<'_> {
     #[inline]
     fn double(&self, datum: Datum<'_>) -> Option<f64> {
         match datum {
-            Datum::Float(number) => (self.coercion != TypeCoercion::SchemaOrigin || !number.is_nan()).then_some(number),
-            Datum::Int(number) if self.coercion != TypeCoercion::Own => {
+            Datum::Float(number) => (self.coercion != TypeCoercion::AsInferred || !number.is_nan()).then_some(number),
+            Datum::Int(number) if self.coercion != TypeCoercion::None => {
                 // The cast back saturates, so `i128::MAX` would appear to round-trip although it is rounded.
                 Some(number as f64).filter(|double| *double as i128 == number && number != i128::MAX)
             }
             Datum::Digits(digits) if self.is_from_json => number::exact(digits.as_bytes()),
-            Datum::Digits(digits) if self.coercion == TypeCoercion::Exact => number::nearest(digits.as_bytes())
+            Datum::Digits(digits) if self.coercion == TypeCoercion::Lossless => number::nearest(digits.as_bytes())
                 .or_else(|| digits.parse().ok().filter(|double: &f64| double.is_finite()))
                 .filter(|double| {
                     NumberParts::parse(format!("{double:e}").as_bytes()) == NumberParts::parse(digits.as_bytes())
@@ -197,17 +197,17 @@ impl Writer<'_> {
         let unit_nanos = time_unit.map_or(DAY, |unit| nanos(1, unit));
 
         let nanos = match (kind, datum) {
-            (Timestamp(_, None), Datum::Timestamp(_, true))
-                if self.schema_type == Avro && self.coercion != TypeCoercion::Exact =>
+            (Timestamp(_, None), Datum::Timestamp { has_zone: true, .. })
+                if self.schema_type == Avro && self.coercion != TypeCoercion::Lossless =>
             {
                 return None;
             }
-            (Timestamp(..), Datum::Timestamp(nanos, _))
+            (Timestamp(..), Datum::Timestamp { nanos, .. })
             | (Date32, Datum::Date(nanos))
             | (Time32(_) | Time64(_), Datum::Time(nanos))
             | (Duration(_), Datum::Duration(nanos)) => nanos,
-            _ if self.coercion != TypeCoercion::Exact => return None,
-            (Timestamp(..), Datum::Date(nanos)) | (Date32, Datum::Timestamp(nanos, _)) => nanos,
+            _ if self.coercion != TypeCoercion::Lossless => return None,
+            (Timestamp(..), Datum::Date(nanos)) | (Date32, Datum::Timestamp { nanos, .. }) => nanos,
             (Timestamp(..) | Date32, Datum::Text(text)) => datetime::parse_nanos(text)?,
             (Duration(_), Datum::Text(text)) => datetime::parse_duration_nanos(text)?,
             (_, Datum::Text(text)) if text.contains(':') && !text.contains(['+', '-', 'Z', 'z']) => {
@@ -220,7 +220,7 @@ impl Writer<'_> {
                     || time_unit == Some(TimeUnit::Millisecond) =>
             {
                 if self.suspicious_time.is_none() && self.time_unit_warning(number, kind, "").is_some() {
-                    self.suspicious_time = Some((number, kind.clone()));
+                    self.suspicious_time = Some(SuspiciousTime { number, written_as: kind.clone() });
                 }
                 number.checked_mul(unit_nanos)?
             }
@@ -243,7 +243,7 @@ impl Writer<'_> {
                 put_number(self.out, 1, i64::try_from(seconds).ok()? as u64);
                 put_number(self.out, 2, (nanos - seconds * SECOND) as u64);
             }
-            (Json, Timestamp(_, zone)) => Datum::Timestamp(nanos, zone.is_some()).put_json(self.out)?,
+            (Json, Timestamp(_, zone)) => Datum::Timestamp { nanos, has_zone: zone.is_some() }.put_json(self.out)?,
             (Json, Date32) => Datum::Date(nanos).put_json(self.out)?,
             (Json, Duration(_)) => Datum::Duration(nanos).put_json(self.out)?,
             (Json, _) => Datum::Time(nanos).put_json(self.out)?,

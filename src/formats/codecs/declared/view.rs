@@ -5,7 +5,7 @@
 
 use arrow_schema::{DataType, Field, Fields};
 use strandline_columns::encoder::{JSON, is_uuid};
-use strandline_columns::types::{children, flat, item_of, pair_of};
+use strandline_columns::types::{children, flat, item_of, map_types};
 
 /// How to convert a column's cells to datums. A null cell is null in every view except [`View::NullAsNan`].
 #[derive(Debug)]
@@ -112,10 +112,8 @@ impl View {
                 Some(item) => compile_value(item.data_type())?.map(|value_view| list(View::Pair(Box::new(value_view)))),
                 None => None,
             },
-            (_, None) => match pair_of(kind) {
-                Some((_, values)) => {
-                    compile_value(values)?.map(|value_view| View::Map(Box::new([View::Key, value_view])))
-                }
+            (_, None) => match map_types(kind) {
+                Some(map) => compile_value(map.value)?.map(|value_view| View::Map(Box::new([View::Key, value_view]))),
                 None => None,
             },
         })

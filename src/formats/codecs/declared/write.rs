@@ -34,12 +34,35 @@ const GROUP: u64 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd)]
 pub enum TypeCoercion {
     /// Accept only values that already have the schema's type, without conversion.
-    Own,
+    None,
     /// Accept only values that schema inference would write with this schema unchanged. This allows a list of dicts to
     /// be encoded without first converting it to columns.
-    SchemaOrigin,
+    AsInferred,
     /// Accept any value that converts losslessly, and round a float for a 32-bit field.
-    Exact,
+    Lossless,
+}
+
+/// A record field that has been written.
+struct WrittenField {
+    /// The field's index in its record.
+    index: usize,
+    /// The field's position in the output.
+    bytes: Range<usize>,
+}
+
+/// An integer whose time unit looks wrong for the temporal type that it was written as.
+pub(super) struct SuspiciousTime {
+    pub(super) number: i128,
+    pub(super) written_as: DataType,
+}
+
+/// How a Protobuf field is delimited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FieldEncoding {
+    /// As its wire type specifies.
+    Plain,
+    /// By start-group and end-group tags.
+    Group,
 }
 
 pub(super) struct Writer<'a> {
@@ -50,11 +73,10 @@ pub(super) struct Writer<'a> {
     pub(super) coercion: TypeCoercion,
     /// Whether the current value comes from JSON text.
     pub(super) is_from_json: bool,
-    /// The field index and output range of each field written so far in the enclosing records.
-    written_fields: Vec<(usize, Range<usize>)>,
-    /// An integer in the current field whose time unit looks wrong, and the temporal type that it was written as.
-    /// Reported as a warning.
-    pub(super) suspicious_time: Option<(i128, DataType)>,
+    /// The fields written so far in the enclosing records.
+    written_fields: Vec<WrittenField>,
+    /// Set while the current field is written, and then reported as a warning.
+    pub(super) suspicious_time: Option<SuspiciousTime>,
     warnings: &'a mut FieldWarnings,
     depth: usize,
     attempts: usize,
@@ -92,7 +114,7 @@ pub(super) fn write_row<'c>(
     out: &mut Vec<u8>,
     warnings: &mut FieldWarnings,
 ) -> EncodeResult {
-    let mut writer = Writer::new(declared, TypeCoercion::Exact, out, warnings);
+    let mut writer = Writer::new(declared, TypeCoercion::Lossless, out, warnings);
     for (field, cells) in record.fields.iter().zip(columns) {
         let Some(cells) = cells.filter(|cells| !cells.is_absent(row)) else {
             writer.write_missing_field(field, 0, &record.fields)?;
@@ -163,9 +185,9 @@ impl<'a> Writer<'a> {
     /// Records a warning for `field` if its value was an integer with a suspicious time unit.
     #[inline]
     fn warn_about_time_unit(&mut self, field: &str) {
-        if let Some((number, kind)) = self.suspicious_time.take()
+        if let Some(SuspiciousTime { number, written_as }) = self.suspicious_time.take()
             && !self.warnings.contains_key(field)
-            && let Some(warning) = self.time_unit_warning(number, &kind, field)
+            && let Some(warning) = self.time_unit_warning(number, &written_as, field)
         {
             self.warnings.insert(field.to_owned(), warning);
         }
@@ -178,7 +200,7 @@ impl<'a> Writer<'a> {
             self.check_length(length, datum)?;
         }
         match (&node.kind, datum) {
-            (_, Datum::Json(json)) => self.json(json, &mut |this, datum| this.value(id, datum)),
+            (_, Datum::Json(json)) => self.write_parsed_json(json, &mut |this, datum| this.value(id, datum)),
             (_, Datum::Decimal(unscaled, scale)) => self.value(id, Datum::Digits(&decimal_digits(unscaled, scale))),
             (_, Datum::Message(name, bytes)) if self.schema_type == Protobuf && name == node.name => {
                 self.out.extend_from_slice(bytes);
@@ -212,7 +234,12 @@ impl<'a> Writer<'a> {
         Err(format!(" has {length} {unit}, but its declared length is {expected}"))
     }
 
-    fn json(&mut self, json: &str, write: &mut dyn FnMut(&mut Self, Datum<'_>) -> EncodeResult) -> EncodeResult {
+    /// Parses JSON text, and passes the resulting datum to `write`.
+    fn write_parsed_json(
+        &mut self,
+        json: &str,
+        write: &mut dyn FnMut(&mut Self, Datum<'_>) -> EncodeResult,
+    ) -> EncodeResult {
         if !raw::is_json(json.as_bytes()) {
             return Err(format!(" is {json:.100}: it must be JSON"));
         }
@@ -227,11 +254,11 @@ impl<'a> Writer<'a> {
         match (&self.nodes[id].kind, datum) {
             (Type::Union(branches), _) => self.union(id, branches, datum),
             // A Protobuf wrapper, such as `Int32Value`, stores its value in field 1.
-            (Type::Wrapper(inner), _) => self.write_tagged(1, false, *inner, datum),
+            (Type::Wrapper(inner), _) => self.write_tagged(1, FieldEncoding::Plain, *inner, datum),
             (Type::Record(record), Datum::Map(parts, _)) => self.record(id, record, parts),
             (Type::List(item), Datum::List(parts)) => {
                 if self.schema_type == Avro
-                    && self.coercion != TypeCoercion::Own
+                    && self.coercion != TypeCoercion::None
                     && let Some(vector) = parts.vector()
                     && vectors::write_avro(self.nodes, *item, vector, self.out)
                 {
@@ -277,7 +304,7 @@ impl<'a> Writer<'a> {
 
         // An Avro block starts with its item count, which zigzag encoding doubles. A zero byte ends the collection.
         if self.schema_type == Avro && count > 0 {
-            self.insert(start, 2 * count);
+            self.insert_varint(start, 2 * count);
         }
         self.out.extend((self.schema_type != Protobuf).then_some(if is_json { close } else { 0 }));
         Ok(())
@@ -293,7 +320,9 @@ impl<'a> Writer<'a> {
         value: Datum<'_>,
     ) -> EncodeResult {
         let pair = match (map, value) {
-            (Datum::Map(..), _) => return self.write_map_key(keys, key).and_then(|()| self.entry_value(values, value)),
+            (Datum::Map(..), _) => {
+                return self.write_map_key(keys, key).and_then(|()| self.write_map_value(values, value));
+            }
             (_, Datum::List(pair) | Datum::Map(pair, _)) => pair,
             _ => return Err(format!(" is {value}: it must be a key-value pair")),
         };
@@ -303,7 +332,7 @@ impl<'a> Writer<'a> {
             count += 1;
             match (count, name) {
                 (1, Datum::Null | Datum::Text("key")) => self.write_map_key(keys, part),
-                (2, Datum::Null | Datum::Text("value")) => self.entry_value(values, part),
+                (2, Datum::Null | Datum::Text("value")) => self.write_map_value(values, part),
                 _ => Err(" is not a key-value pair".to_owned()),
             }
         })?;
@@ -315,25 +344,32 @@ impl<'a> Writer<'a> {
     fn write_map_key(&mut self, id: usize, key: Datum<'_>) -> EncodeResult {
         let digits;
         let key = match (&self.nodes[id].kind, key) {
-            (Type::Text, Datum::Int(number)) if self.coercion == TypeCoercion::Exact => {
+            (Type::Text, Datum::Int(number)) if self.coercion == TypeCoercion::Lossless => {
                 digits = number.to_string();
                 Datum::Text(&digits)
             }
             (Type::Int(..), Datum::Text(text)) if self.is_from_json => text.parse().map_or(key, Datum::Int),
             _ => key,
         };
-        let written =
-            if self.schema_type == Protobuf { self.write_tagged(1, false, id, key) } else { self.value(id, key) };
+        let written = if self.schema_type == Protobuf {
+            self.write_tagged(1, FieldEncoding::Plain, id, key)
+        } else {
+            self.value(id, key)
+        };
         self.out.extend((self.schema_type == Json).then_some(b':'));
         written.map_err(|problem| format!(" has a key that{problem}"))
     }
 
-    fn entry_value(&mut self, id: usize, value: Datum<'_>) -> EncodeResult {
-        if self.schema_type == Protobuf { self.write_tagged(2, false, id, value) } else { self.value(id, value) }
+    fn write_map_value(&mut self, id: usize, value: Datum<'_>) -> EncodeResult {
+        if self.schema_type == Protobuf {
+            self.write_tagged(2, FieldEncoding::Plain, id, value)
+        } else {
+            self.value(id, value)
+        }
     }
 
     /// Inserts a varint into the output at position `start`.
-    fn insert(&mut self, start: usize, number: usize) {
+    fn insert_varint(&mut self, start: usize, number: usize) {
         let end = self.out.len();
         put_varint(self.out, number as u64);
         let size = self.out.len() - end;
@@ -341,7 +377,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Writes a Protobuf field with its tag. A list of numbers uses the packed encoding.
-    fn write_tagged(&mut self, number: u32, is_group: bool, id: usize, datum: Datum<'_>) -> EncodeResult {
+    fn write_tagged(&mut self, number: u32, encoding: FieldEncoding, id: usize, datum: Datum<'_>) -> EncodeResult {
         let node = &self.nodes[id];
         let tag = u64::from(number) << 3;
         let tag_start = self.out.len();
@@ -354,7 +390,7 @@ impl<'a> Writer<'a> {
                     self.check_length(length, datum)?;
                 }
                 return self.write_collection(unused_brackets, parts, &mut |this, _, part| {
-                    this.write_tagged(number, is_group, *item, part)
+                    this.write_tagged(number, encoding, *item, part)
                 });
             }
             (Type::Map(keys, values), Datum::Map(parts, _) | Datum::List(parts)) => {
@@ -362,17 +398,18 @@ impl<'a> Writer<'a> {
                     put_varint(this.out, tag | BYTES);
                     let start = this.out.len();
                     this.write_map_entry(datum, *keys, key, *values, part)?;
-                    this.insert(start, this.out.len() - start);
+                    this.insert_varint(start, this.out.len() - start);
                     Ok(())
                 });
             }
             (_, Datum::Json(json)) => {
-                return self.json(json, &mut |this, parsed| this.write_tagged(number, is_group, id, parsed));
+                return self
+                    .write_parsed_json(json, &mut |this, parsed| this.write_tagged(number, encoding, id, parsed));
             }
             _ => {}
         }
 
-        let wire_type = if is_group { GROUP } else { wire_type(node) };
+        let wire_type = if encoding == FieldEncoding::Group { GROUP } else { wire_type(node) };
         put_varint(self.out, tag | wire_type);
         let start = self.out.len();
         self.value(id, datum)?;
@@ -380,7 +417,7 @@ impl<'a> Writer<'a> {
         match wire_type {
             // An empty packed list is omitted, including its tag.
             _ if matches!(node.kind, Type::List(_)) && self.out.len() == start => self.out.truncate(tag_start),
-            BYTES => self.insert(start, self.out.len() - start),
+            BYTES => self.insert_varint(start, self.out.len() - start),
             // The end-group wire type follows the start-group wire type.
             GROUP => put_varint(self.out, tag | (GROUP + 1)),
             _ => {}
@@ -420,7 +457,7 @@ impl<'a> Writer<'a> {
                     self.field(&Field { name: name.to_owned(), kind, ..Field::default() }, part, first_written, fields)
                 }
                 // Dropping an unknown field loses no data if its value is null.
-                (None, None, Datum::Null) if self.coercion != TypeCoercion::SchemaOrigin => return Ok(()),
+                (None, None, Datum::Null) if self.coercion != TypeCoercion::AsInferred => return Ok(()),
                 (None, None, _) => Err(format!(" is {part}, but {} has no such field", self.nodes[id].name)),
             };
             written.map_err(|problem| format!(".{name}{problem}"))?;
@@ -428,7 +465,7 @@ impl<'a> Writer<'a> {
             let index = field_index.unwrap_or(fields.len());
             is_sorted = is_sorted && field_index == Some(expected_index);
             expected_index = index + 1;
-            self.written_fields.push((index, field_start..self.out.len()));
+            self.written_fields.push(WrittenField { index, bytes: field_start..self.out.len() });
             Ok(())
         });
 
@@ -444,26 +481,27 @@ impl<'a> Writer<'a> {
         result
     }
 
-    /// Reorders the output after `start` into schema order, and adds the missing fields. `written[first..]` lists the
-    /// record's fields.
+    /// Reorders the output after `start` into schema order, and adds the missing fields. `written_fields[first..]`
+    /// lists the record's fields.
     fn reorder_fields(&mut self, fields: &'a [Field], start: usize, first: usize) -> EncodeResult {
-        let bytes = self.out.split_off(start);
+        let unordered = self.out.split_off(start);
         let mut written = self.written_fields.split_off(first);
-        written.sort_unstable_by_key(|(index, range)| (*index, range.start));
-        let mut written =
-            written.into_iter().map(|(index, span)| (index, &bytes[span.start - start..span.end - start])).peekable();
+        written.sort_unstable_by_key(|field| (field.index, field.bytes.start));
+        let mut written = written.into_iter().peekable();
+        let bytes_of = |field: WrittenField| &unordered[field.bytes.start - start..field.bytes.end - start];
 
         for (index, field) in fields.iter().enumerate() {
-            match written.next_if(|(position, _)| *position == index) {
-                Some(_) if written.peek().is_some_and(|(position, _)| *position == index) => {
+            match written.next_if(|next| next.index == index) {
+                Some(_) if written.peek().is_some_and(|next| next.index == index) => {
                     return Err(format!(".{} appears twice", field.name));
                 }
-                Some((_, bytes)) => self.out.extend_from_slice(bytes),
+                Some(written_field) => self.out.extend_from_slice(bytes_of(written_field)),
                 None => self.write_missing_field(field, first, fields)?,
             }
         }
+
         // Only additional properties remain, which the schema does not name.
-        written.for_each(|(_, bytes)| self.out.extend_from_slice(bytes));
+        written.for_each(|property| self.out.extend_from_slice(bytes_of(property)));
         Ok(())
     }
 
@@ -515,7 +553,7 @@ impl<'a> Writer<'a> {
                 self.out.extend_from_slice(&number.to_le_bytes());
             }
             (Type::Float, Datum::Float(number))
-                if f64::from(number as f32) == number && self.coercion != TypeCoercion::Own =>
+                if f64::from(number as f32) == number && self.coercion != TypeCoercion::None =>
             {
                 put_prefix(self.out);
                 self.out.extend_from_slice(&(number as f32).to_le_bytes());
@@ -526,14 +564,14 @@ impl<'a> Writer<'a> {
             }
             (Type::Temporal(kind), _) if is_avro => {
                 let number = match (kind, datum) {
-                    (DataType::Timestamp(_, None), Datum::Timestamp(_, true)) => None,
-                    (DataType::Timestamp(TimeUnit::Millisecond, _), Datum::Timestamp(nanos, _)) => {
+                    (DataType::Timestamp(_, None), Datum::Timestamp { has_zone: true, .. }) => None,
+                    (DataType::Timestamp(TimeUnit::Millisecond, _), Datum::Timestamp { nanos, .. }) => {
                         in_unit(nanos, 1_000_000)
                     }
-                    (DataType::Timestamp(TimeUnit::Microsecond, _), Datum::Timestamp(nanos, _)) => {
+                    (DataType::Timestamp(TimeUnit::Microsecond, _), Datum::Timestamp { nanos, .. }) => {
                         in_unit(nanos, 1_000)
                     }
-                    (DataType::Timestamp(TimeUnit::Nanosecond, _), Datum::Timestamp(nanos, _)) => in_unit(nanos, 1),
+                    (DataType::Timestamp(TimeUnit::Nanosecond, _), Datum::Timestamp { nanos, .. }) => in_unit(nanos, 1),
                     (DataType::Date32, Datum::Date(nanos)) => in_unit(nanos, DAY as i64),
                     _ => None,
                 };
@@ -569,11 +607,13 @@ impl<'a> Writer<'a> {
     fn write_converted(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let has_floats = || matches!(self.declared.types.without_null(field.kind), Type::Float | Type::Double);
         match (datum, self.schema_type) {
-            (Datum::Json(json), _) => self.json(json, &mut |this, datum| this.field(field, datum, first, fields)),
+            (Datum::Json(json), _) => {
+                self.write_parsed_json(json, &mut |this, datum| this.field(field, datum, first, fields))
+            }
             (Datum::Null, _) if field.omits_null => Ok(()),
             // pandas uses NaN for a missing value of any type.
             (Datum::Float(number), _)
-                if number.is_nan() && field.omits_null && self.coercion == TypeCoercion::Exact && !has_floats() =>
+                if number.is_nan() && field.omits_null && self.coercion == TypeCoercion::Lossless && !has_floats() =>
             {
                 Ok(())
             }
@@ -586,11 +626,14 @@ impl<'a> Writer<'a> {
             (_, Protobuf) => {
                 let mut written_fields = self.written_fields[first..]
                     .iter()
-                    .filter(|(_, span)| !span.is_empty())
-                    .map(|(index, _)| &fields[*index]);
+                    .filter(|written| !written.bytes.is_empty())
+                    .map(|written| &fields[written.index]);
                 match field.oneof.and_then(|_| written_fields.find(|other| other.oneof == field.oneof)) {
                     Some(other) => Err(format!(" is {datum}, but {} in the same oneof is also set", other.name)),
-                    None => self.write_tagged(field.number, field.is_group, field.kind, datum),
+                    None => {
+                        let encoding = if field.is_group { FieldEncoding::Group } else { FieldEncoding::Plain };
+                        self.write_tagged(field.number, encoding, field.kind, datum)
+                    }
                 }
             }
         }

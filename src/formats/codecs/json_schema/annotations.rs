@@ -15,7 +15,7 @@ use crate::decoded::VALUE;
 use crate::json_schema::inferred::{self, has_inferred};
 use crate::json_schema::{described, is_any, is_single, is_untyped};
 use strandline_columns::data;
-use strandline_columns::types::{by_name, flat, item_of, pair_of};
+use strandline_columns::types::{by_name, flat, item_of, map_types};
 use strandline_json::raw;
 
 /// Metadata key for a column's [`Mark`].
@@ -75,7 +75,7 @@ fn places(kind: &DataType, column: &DataType) -> Option<Value> {
             Some(each.collect::<Map<_, _>>()).filter(|each| !each.is_empty()).map(Value::Object)
         }
         (DataType::List(item), column) => Some([places(item.data_type(), item_of(column)?.data_type())?].into()),
-        (kind, column) => Some([places(pair_of(kind)?.1, pair_of(column)?.1)?].into()),
+        (kind, column) => Some([places(map_types(kind)?.value, map_types(column)?.value)?].into()),
     }
 }
 
@@ -220,7 +220,7 @@ fn has_text(kind: &DataType) -> bool {
     match kind {
         DataType::Struct(fields) => fields.iter().any(|field| is_untyped(field) || has_text(field.data_type())),
         DataType::List(item) => has_text(item.data_type()),
-        DataType::Map(..) => pair_of(kind).is_some_and(|(_, values)| has_text(values)),
+        DataType::Map(..) => map_types(kind).is_some_and(|map| has_text(map.value)),
         kind => *kind == DataType::Utf8,
     }
 }

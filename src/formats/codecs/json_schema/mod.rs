@@ -87,10 +87,12 @@ pub(crate) fn exact_name(kind: &DataType) -> Option<String> {
     exact_types().find(|(_, known)| *known == kind).map(|(name, _)| name)
 }
 
+/// Returns the Arrow type that a value of [`EXACT`] names, or `None` if the name is unknown.
 pub(crate) fn exact_type(name: &str) -> Option<DataType> {
     let Some(numbers) = name.strip_prefix("decimal(") else {
         return exact_types().find(|(known, _)| known == name).map(|(_, kind)| kind);
     };
+
     let (digits, scale) = numbers.strip_suffix(')')?.split_once(',')?;
     let digits = digits.parse::<u8>().ok()?.clamp(1, MAX_DIGITS);
     let scale = scale.parse::<u8>().ok()?;

@@ -19,7 +19,7 @@ use crate::decoded::VALUE;
 use crate::json_schema::annotations::places_of;
 use crate::json_schema::{STRING, described, is_untyped};
 use strandline_columns::column_name;
-use strandline_columns::types::pair_of;
+use strandline_columns::types::map_types;
 use strandline_json::raw::{self, is_json};
 
 /// What a schema expects at one position in a value.
@@ -29,8 +29,11 @@ enum Expected {
     Typed,
     String,
     Any,
-    /// The fields that are not `Typed`, and whether non-object values are also valid.
-    Object(HashMap<String, Expected>, bool),
+    Object {
+        /// The fields that are not `Typed`.
+        fields: HashMap<String, Expected>,
+        allows_non_objects: bool,
+    },
     List(Box<Expected>),
     Map(Box<Expected>),
 }
@@ -41,12 +44,12 @@ impl Expected {
         match (&*self, places) {
             (_, Value::Bool(_)) => *self = Expected::Any,
             (Expected::Typed, Value::Array(_)) => *self = Expected::List(Box::new(Expected::Typed)),
-            (Expected::Typed, _) => *self = Expected::Object(HashMap::new(), false),
+            (Expected::Typed, _) => *self = Expected::Object { fields: HashMap::new(), allows_non_objects: false },
             _ => {}
         }
         match (self, places) {
             (Expected::List(inner) | Expected::Map(inner), Value::Array(_)) => inner.allow_any(&places[0]),
-            (Expected::Object(fields, _), Value::Object(each)) => {
+            (Expected::Object { fields, .. }, Value::Object(each)) => {
                 for (name, places) in each {
                     fields.entry(name.clone()).or_insert(Expected::Typed).allow_any(places);
                 }
@@ -67,14 +70,14 @@ pub(crate) struct Preparer {
     /// Whether a string may need quotes.
     may_need_quotes: bool,
     /// The dotted names, such as `order.to`, of the structs that also allow non-object values.
-    untyped: HashSet<String>,
+    untyped_structs: HashSet<String>,
 }
 
 /// The changes and checks that one value needs.
 #[derive(Default)]
-struct Needs<'a> {
+struct ValueFindings<'a> {
     /// The slices of the value that must be quoted as strings, in order.
-    quoted: Vec<&'a [u8]>,
+    to_quote: Vec<&'a [u8]>,
     /// Whether a non-string value appears where a string is expected.
     has_non_string: bool,
 }
@@ -83,19 +86,21 @@ impl Preparer {
     /// Creates a preparer for values of `schema`. If `whole_value_field` is set, the whole value goes in the column
     /// with that name.
     pub(crate) fn new(schema: &JsonSchema, whole_value_field: Option<&'static str>) -> Preparer {
-        let mut new = Preparer {
+        let mut preparer = Preparer {
             root: Expected::Typed,
             whole_value_field,
             for_table: false,
             may_need_quotes: false,
-            untyped: HashSet::new(),
+            untyped_structs: HashSet::new(),
         };
-        new.root = match (described(schema), whole_value_field) {
-            (kind, Some(name)) => new.handling_for(&kind, name),
-            (DataType::Struct(fields), None) => Expected::Object(new.fields(&fields, ""), false),
+        preparer.root = match (described(schema), whole_value_field) {
+            (kind, Some(name)) => preparer.handling_for(&kind, name),
+            (DataType::Struct(fields), None) => {
+                Expected::Object { fields: preparer.handling_for_fields(&fields, ""), allows_non_objects: false }
+            }
             _ => Expected::Typed,
         };
-        new
+        preparer
     }
 
     /// Returns the handling that values of type `kind` need before decoding, where `Typed` means none. `name` is the
@@ -110,22 +115,23 @@ impl Preparer {
             DataType::Struct(fields) => {
                 let is_untyped = fields.iter().any(is_untyped);
                 self.may_need_quotes |= is_untyped;
-                self.untyped.extend(is_untyped.then(|| name.to_owned()));
-                match self.fields(fields, &format!("{name}.")) {
+                self.untyped_structs.extend(is_untyped.then(|| name.to_owned()));
+                match self.handling_for_fields(fields, &format!("{name}.")) {
                     fields if fields.is_empty() && !is_untyped => Expected::Typed,
-                    fields => Expected::Object(fields, is_untyped),
+                    fields => Expected::Object { fields, allows_non_objects: is_untyped },
                 }
             }
             DataType::List(item) => match self.handling_for(item.data_type(), name) {
                 Expected::Typed => Expected::Typed,
                 item => Expected::List(Box::new(item)),
             },
-            kind => pair_of(kind)
-                .map_or(Expected::Typed, |(_, value)| Expected::Map(Box::new(self.handling_for(value, name)))),
+            kind => map_types(kind)
+                .map_or(Expected::Typed, |map| Expected::Map(Box::new(self.handling_for(map.value, name)))),
         }
     }
 
-    fn fields(&mut self, fields: &Fields, prefix: &str) -> HashMap<String, Expected> {
+    /// Returns the handling of each field that needs any. `prefix` is the dotted path of the enclosing struct.
+    fn handling_for_fields(&mut self, fields: &Fields, prefix: &str) -> HashMap<String, Expected> {
         let each = fields.iter().map(|field| {
             (field.name().clone(), self.handling_for(field.data_type(), &format!("{prefix}{}", field.name())))
         });
@@ -138,11 +144,12 @@ impl Preparer {
             self.may_need_quotes = true;
             match self.whole_value_field {
                 None => self.root.allow_any(&Value::from_iter([(name.clone(), places)])),
-                Some(alone) if alone == name => self.root.allow_any(&places),
+                Some(whole_value_field) if whole_value_field == name => self.root.allow_any(&places),
                 Some(_) => {}
             }
         }
-        if let (Expected::Object(fields, _), None) = (&mut self.root, self.whole_value_field) {
+
+        if let (Expected::Object { fields, .. }, None) = (&mut self.root, self.whole_value_field) {
             let names: HashSet<&String> = columns.iter().map(|column| column.name()).collect();
             fields.retain(|name, _| names.contains(name));
         }
@@ -165,7 +172,7 @@ impl Preparer {
 
     /// Returns whether the struct `name` also allows non-object values.
     pub(crate) fn is_untyped(&self, name: &str) -> bool {
-        self.untyped.contains(name)
+        self.untyped_structs.contains(name)
     }
 
     /// Returns the JSON object to pass to the decoder.
@@ -183,20 +190,20 @@ impl Preparer {
             wrapper_field => (&self.root, wrapper_field),
         };
 
-        let mut needs = Needs::default();
-        self.visit(root, json, &mut needs);
+        let mut findings = ValueFindings::default();
+        self.visit(root, json, &mut findings);
         // Another branch of the schema may allow the non-string value.
-        if needs.has_non_string && !self.for_table {
+        if findings.has_non_string && !self.for_table {
             check()?;
         }
 
-        if needs.quoted.is_empty() && wrapper_field.is_none() {
+        if findings.to_quote.is_empty() && wrapper_field.is_none() {
             return Ok(Cow::Borrowed(data));
         }
 
         let mut out = wrapper_field.map(|name| format!("{{\"{name}\":").into_bytes()).unwrap_or_default();
         let mut copied = 0;
-        for part in needs.quoted {
+        for part in findings.to_quote {
             // Each part is a subslice of `json`, so the pointer difference is its offset.
             let start = part.as_ptr() as usize - json.as_ptr() as usize;
             out.extend_from_slice(&json[copied..start]);
@@ -209,33 +216,33 @@ impl Preparer {
         Ok(Cow::Owned(out))
     }
 
-    /// Walks `value`, and records in `needs` the parts to quote and whether a string field contains a non-string.
-    fn visit<'a>(&self, expected: &Expected, value: &'a [u8], needs: &mut Needs<'a>) {
+    /// Walks `value`, and records in `findings` the parts to quote and whether a string field contains a non-string.
+    fn visit<'a>(&self, expected: &Expected, value: &'a [u8], findings: &mut ValueFindings<'a>) {
         let is_string_of_json = || raw::string(value).is_some_and(|text| is_json(text.as_bytes()));
         match (expected, value.first()) {
             (_, None | Some(b'n')) | (Expected::String, Some(b'"')) => {}
-            (Expected::String, _) => needs.has_non_string = true,
+            (Expected::String, _) => findings.has_non_string = true,
             // In a column of JSON text, a string that looks like JSON keeps its quotes, so that "1" differs from 1.
-            (Expected::Any, Some(b'"')) => needs.quoted.extend(is_string_of_json().then_some(value)),
-            (Expected::Object(_, true), Some(b'"')) if !self.for_table => {
-                needs.quoted.extend(is_string_of_json().then_some(value));
+            (Expected::Any, Some(b'"')) => findings.to_quote.extend(is_string_of_json().then_some(value)),
+            (Expected::Object { allows_non_objects: true, .. }, Some(b'"')) if !self.for_table => {
+                findings.to_quote.extend(is_string_of_json().then_some(value));
             }
             (Expected::Any, _) | (Expected::Map(_), Some(b'{')) if self.for_table => {
-                needs.quoted.extend(is_json(value).then_some(value));
+                findings.to_quote.extend(is_json(value).then_some(value));
             }
-            (Expected::Object(fields, _), _) if !fields.is_empty() => {
+            (Expected::Object { fields, .. }, _) if !fields.is_empty() => {
                 for (name, value) in raw::members(value).unwrap_or_default() {
-                    self.visit(fields.get(&*column_name(&name)).unwrap_or(&Expected::Typed), value, needs);
+                    self.visit(fields.get(&*column_name(&name)).unwrap_or(&Expected::Typed), value, findings);
                 }
             }
             (Expected::Map(inner), _) => {
                 for (_, value) in raw::members(value).unwrap_or_default() {
-                    self.visit(inner, value, needs);
+                    self.visit(inner, value, findings);
                 }
             }
             (Expected::List(inner), _) => {
                 for item in raw::items(value).unwrap_or_default() {
-                    self.visit(inner, item, needs);
+                    self.visit(inner, item, findings);
                 }
             }
             _ => {}
@@ -247,12 +254,20 @@ impl Preparer {
 fn quote(json: &[u8], out: &mut Vec<u8>) {
     let mut in_string = false;
     let mut is_escaped = false;
+
     out.push(b'"');
     for byte in json.iter().copied() {
-        in_string ^= byte == b'"' && !is_escaped;
+        if byte == b'"' && !is_escaped {
+            in_string = !in_string;
+        }
         is_escaped = byte == b'\\' && !is_escaped;
-        out.extend(matches!(byte, b'"' | b'\\').then_some(b'\\'));
-        out.extend((in_string || !byte.is_ascii_whitespace()).then_some(byte));
+
+        if matches!(byte, b'"' | b'\\') {
+            out.push(b'\\');
+        }
+        if in_string || !byte.is_ascii_whitespace() {
+            out.push(byte);
+        }
     }
     out.push(b'"');
 }

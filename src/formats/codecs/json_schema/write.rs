@@ -105,7 +105,7 @@ pub async fn framing(
     let is_widening_rejected = depends_on_versions && rejects_widening(registry, topic).await;
 
     let mut changes = Vec::new();
-    let (described, has_unreliable_mismatch) =
+    let DescribedColumns { fields: described, has_unreliable_mismatch } =
         describe_columns(columns, latest_schema, wider, is_widening_rejected, &mut changes);
     let generated = with_header(&row_schema(columns, &described, latest_schema, layout), title);
     let schema = JsonSchema::parse(&generated.to_string(), &[]).map(ParsedSchema::Json)?;
@@ -158,8 +158,14 @@ fn is_first_inferred(column: &Field, known: Option<&JsonSchema>) -> bool {
     known.is_none() && is_from_dicts(column) && is_inferred(column)
 }
 
-/// Returns the columns as the schema should describe them, and whether an unreliable type does not match
-/// `latest_schema`.
+/// The columns as the schema should describe them.
+struct DescribedColumns {
+    fields: Vec<Field>,
+    /// Whether the type of an all-null or inferred column does not match the latest schema.
+    has_unreliable_mismatch: bool,
+}
+
+/// Returns the columns as the schema should describe them.
 ///
 /// For each column that needs a wider property, `wider` contains the root schema and that property. These edits are
 /// added to `changes`, unless the subject rejects widening (`is_widening_rejected`).
@@ -169,7 +175,7 @@ fn describe_columns<'a>(
     wider: Vec<Option<(&'a Value, Value)>>,
     is_widening_rejected: bool,
     changes: &mut Vec<Change<'a>>,
-) -> (Vec<Field>, bool) {
+) -> DescribedColumns {
     let mut fields = Vec::with_capacity(columns.len());
     let mut has_unreliable_mismatch = false;
 
@@ -202,7 +208,7 @@ fn describe_columns<'a>(
         fields.push(if accepts_any { any(&field) } else { field });
     }
 
-    (fields, has_unreliable_mismatch)
+    DescribedColumns { fields, has_unreliable_mismatch }
 }
 
 /// Returns the schema of a row whose `columns` are `described` by [`describe_columns`].

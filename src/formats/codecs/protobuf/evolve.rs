@@ -7,6 +7,7 @@ use std::sync::Arc;
 use arrow_schema::{DataType, Fields};
 use strandline_registry::ParsedSchema;
 use strandline_registry::protobuf::descriptor::json_name;
+use strandline_registry::protobuf::file::NumberRange;
 use strandline_registry::protobuf::file::{Constant, Import, ProtoOption};
 use strandline_registry::protobuf::names::full;
 use strandline_registry::protobuf::{Field, FieldType, Label, Message, ProtoSchema, ResolvedType, Scalar, Syntax};
@@ -15,7 +16,7 @@ use crate::column_hints::{is_result, may_be_text};
 use crate::protobuf::placeholder::{PREFIX, is_placeholder, mark, values_of};
 use crate::protobuf::types::special;
 use crate::results::has_null;
-use strandline_columns::types::{flat, pair_of};
+use strandline_columns::types::{MapTypes, flat, map_types};
 
 /// The names and types of a DataFrame's columns or a struct's fields.
 pub(crate) type Columns<'a> = [(&'a str, &'a DataType)];
@@ -173,7 +174,7 @@ fn add_fields(
             Some(existing) if (existing.label, &existing.kind) == (field.label, &field.kind) => {}
             Some(existing) => {
                 // A field number must keep its type across versions, so retire the placeholder's number.
-                message.reserved.push((existing.number, existing.number));
+                message.reserved.push(NumberRange { first: existing.number, last: existing.number });
                 *existing = field;
             }
         }
@@ -190,12 +191,12 @@ fn next_field_number(message: &Message, earlier: &[&Message]) -> Result<i32, &'s
     let reserved = || {
         versions()
             .flat_map(|version| version.reserved.iter().chain(&version.extension_ranges))
-            .chain(&[(19_000, 19_999)])
+            .chain(&[NumberRange { first: 19_000, last: 19_999 }])
     };
 
     let mut number = highest.saturating_add(1);
-    while let Some((_, last)) = reserved().find(|(first, last)| (*first..=*last).contains(&number)) {
-        number = last.checked_add(1).ok_or("its message has no free field number")?;
+    while let Some(range) = reserved().find(|range| range.contains(number)) {
+        number = range.last.checked_add(1).ok_or("its message has no free field number")?;
     }
     Ok(number)
 }
@@ -248,7 +249,8 @@ fn field_type(
             }
         }
         kind @ Map(..) => {
-            let (key, value) = pair_of(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
+            let MapTypes { key, value } =
+                map_types(&kind).ok_or_else(|| format!("column {column:?} is a map without pairs"))?;
             let key = field_type(message, column, key, additions)?.1;
             let FieldType::Scalar(key) = key else {
                 return Err(format!("column {column:?} is a map whose keys are neither strings nor numbers"));

@@ -126,8 +126,8 @@ impl<'s> Input<'s> {
             }
         }
 
-        for (index, preset) in &plan.missing {
-            preset.push(&mut cells[*index]);
+        for column in &plan.missing {
+            column.default.push(&mut cells[column.index]);
         }
         Ok(())
     }
@@ -327,11 +327,19 @@ pub(crate) fn entry_of(bytes: &[u8]) -> Decoded<[Option<Value<'_>>; 2]> {
     Ok(found)
 }
 
-/// Returns the seconds and nanoseconds of a `Timestamp` or a `Duration`.
+/// The fields of a `Timestamp` or a `Duration`.
+pub(crate) struct WellKnownTime {
+    pub(crate) seconds: i64,
+    pub(crate) nanos: i64,
+}
+
+/// Decodes a `Timestamp` or a `Duration`.
 #[inline]
-pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
+pub(crate) fn time_of(bytes: &[u8]) -> Decoded<WellKnownTime> {
     match entry_of(bytes)?.map(|part| part.unwrap_or(Value::Varint(0))) {
-        [Value::Varint(seconds), Value::Varint(nanos)] => Ok((seconds as i64, (nanos as i32).into())),
+        [Value::Varint(seconds), Value::Varint(nanos)] => {
+            Ok(WellKnownTime { seconds: seconds as i64, nanos: (nanos as i32).into() })
+        }
         _ => Err(WRONG_WIRE_TYPE),
     }
 }
@@ -340,7 +348,7 @@ pub(crate) fn time_of(bytes: &[u8]) -> Decoded<(i64, i64)> {
 /// result is inexact or overflows an `i64`.
 #[inline]
 fn in_unit(bytes: &[u8], unit: i64) -> Decoded<Option<i64>> {
-    let (seconds, nanos) = time_of(bytes)?;
+    let WellKnownTime { seconds, nanos } = time_of(bytes)?;
     let whole = i128::from(seconds) * i128::from(1_000_000_000 / unit) + i128::from(nanos / unit);
     Ok(if nanos % unit == 0 { i64::try_from(whole).ok() } else { None })
 }

@@ -8,7 +8,7 @@
 //! as a struct that later versions can extend, instead of as a boolean.
 
 use arrow_schema::DataType;
-use strandline_columns::types::{flat, item_of, pair_of};
+use strandline_columns::types::{flat, item_of, map_types};
 use strandline_registry::protobuf::Message;
 
 pub(crate) const PREFIX: &str = "strandline_untyped_";
@@ -26,5 +26,5 @@ pub(crate) fn mark(message: &mut Message, name: &str, column: &DataType) {
 
 /// Returns a list's item type or a map's value type. Any other type is returned unchanged.
 pub(crate) fn values_of(kind: &DataType) -> DataType {
-    flat(item_of(kind).map(|item| item.data_type()).or(pair_of(kind).map(|(_, value)| value)).unwrap_or(kind))
+    flat(item_of(kind).map(|item| item.data_type()).or(map_types(kind).map(|map| map.value)).unwrap_or(kind))
 }

@@ -7,10 +7,9 @@ use arrow_schema::DataType;
 use strandline_registry::protobuf::wire::Reader;
 use strandline_registry::protobuf::{FieldType, Message, ProtoSchema, ResolvedType, Scalar};
 
-use crate::avro::plan::Targets;
+use crate::avro::plan::{MissingColumn, Targets};
 use crate::cells::{Cells, Store};
 use crate::decoded::{Decoded, MISFIT};
-use crate::presets::Preset;
 use crate::protobuf::fields::next;
 use crate::protobuf::placeholder::is_placeholder;
 use crate::protobuf::types::{Special, scalar_type, special};
@@ -74,8 +73,7 @@ pub(crate) struct Plan {
     /// Maps each `oneof` member, and each singular field whose occurrences must be merged, to a bit index for
     /// [`Plan::has_conflict`]. `None` if the message has no such fields.
     conflict_bits: Option<ByNumber>,
-    /// The columns that are missing from the message, with their default values.
-    pub(crate) missing: Vec<(usize, Preset)>,
+    pub(crate) missing: Vec<MissingColumn>,
 }
 
 /// A map from field numbers to small integers.

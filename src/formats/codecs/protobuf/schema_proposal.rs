@@ -83,7 +83,8 @@ pub async fn protobuf_rows<E: From<Error>>(
             };
             let declared = DeclaredSchema::inferred(parsed, SchemaType::Protobuf, message)?;
             declared.set_id(id);
-            Ok(DeclaredRows::from_view(Arc::new(declared), columns, view, false))
+            let is_single_column = false;
+            Ok(DeclaredRows::from_view(Arc::new(declared), columns, view, is_single_column))
         };
 
     let latest = registry.latest_version(&subject).await.map_err(Error::from)?;
@@ -178,7 +179,8 @@ fn compile_message(
         let is_optional = !is_non_nullable && !field.is_repeated() && !matches!(field.kind, FieldType::Map(..));
 
         let place = Place { schema, scope, field, is_optional, top_level_column };
-        let view = match place.compile(&field.kind, field.is_repeated(), &kind, written_as(column, &merged_type)) {
+        let cardinality = if field.is_repeated() { Cardinality::List } else { Cardinality::Single };
+        let view = match place.compile(&field.kind, cardinality, &kind, written_as(column, &merged_type)) {
             Ok(Some(view)) => view,
             _ if is_empty(column) && !is_non_nullable && !is_placeholder(message, name) => View::Nothing,
             Ok(None) => {
@@ -224,6 +226,13 @@ struct Place<'a> {
     top_level_column: &'a Field,
 }
 
+/// Whether a column is encoded as one value of a type, or as a list of such values.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cardinality {
+    Single,
+    List,
+}
+
 impl Place<'_> {
     /// Returns whether the field is a singular float or double, which can store NaN.
     fn takes_nan(&self) -> bool {
@@ -244,7 +253,7 @@ impl Place<'_> {
     fn compile(
         &self,
         kind: &FieldType,
-        is_list: bool,
+        cardinality: Cardinality,
         column: &DataType,
         merged_type: &DataType,
     ) -> Result<Option<View>, String> {
@@ -253,7 +262,7 @@ impl Place<'_> {
             (_, DataType::Null) => Some(View::Nothing),
             (_, DataType::Union(kinds, _)) => {
                 let views = kinds.iter().map(|(id, child)| {
-                    let view = self.compile(kind, is_list, child.data_type(), written_as(child, merged_type))?;
+                    let view = self.compile(kind, cardinality, child.data_type(), written_as(child, merged_type))?;
                     let is_null = child.name() == NAN && (self.is_optional || view.is_none());
                     Ok((id, if is_null { Some(View::Null) } else { view }))
                 });
@@ -262,19 +271,20 @@ impl Place<'_> {
                 let fits = views.iter().any(|(_, view)| !matches!(view, None | Some(View::Nothing | View::Null)))
                     || views.iter().all(|(_, view)| view.is_some());
                 if !fits && has_mixed_numbers(kinds, merged_type) {
-                    return self.compile(kind, is_list, &column, &DataType::Utf8);
+                    return self.compile(kind, cardinality, &column, &DataType::Utf8);
                 }
                 fits.then(|| {
                     View::Kinds(views.into_iter().map(|(id, view)| (id, view.unwrap_or(View::Nothing))).collect())
                 })
             }
             (FieldType::Map(_, value), _) => View::of_entries(&column, has_objects(self.top_level_column), |kind| {
-                self.compile(value, false, kind, &merged(kind))
+                self.compile(value, Cardinality::Single, kind, &merged(kind))
             })?,
-            _ if is_list => {
+            _ if cardinality == Cardinality::List => {
                 let Some(item) = item_of(&column) else { return Ok(None) };
                 let merged_type = merged_part(merged_type, None, item.data_type());
-                let item_view = self.compile(kind, false, item.data_type(), written_as(item, &merged_type))?;
+                let item_view =
+                    self.compile(kind, Cardinality::Single, item.data_type(), written_as(item, &merged_type))?;
                 item_view.map(|item| View::List(Box::new(item)))
             }
             _ => match self.single(kind, &column, merged_type)? {

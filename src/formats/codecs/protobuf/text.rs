@@ -30,7 +30,7 @@ impl Input<'_> {
     /// Renders a message for a string cell. A `Timestamp` or `Duration` uses Protobuf's JSON format without quotes, and
     /// any other message is written as JSON.
     pub(crate) fn cell_json(&self, name: &str, bytes: &[u8], out: &mut Vec<u8>, depth: usize) -> Decoded {
-        let nanos = || time_of(bytes).map(|(seconds, nanos)| i128::from(seconds) * 1_000_000_000 + i128::from(nanos));
+        let nanos = || time_of(bytes).map(|time| i128::from(time.seconds) * 1_000_000_000 + i128::from(time.nanos));
         let shown = match name {
             "google.protobuf.Timestamp" => moment(nanos()?)? + "Z",
             "google.protobuf.Duration" => {

@@ -50,13 +50,19 @@ pub fn is_same_name(reader: &Named, writer: &Named) -> bool {
     reader.name.name == writer.name.name || reader.aliases.contains(&writer.name)
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct TypePair {
+    reader: TypeId,
+    writer: TypeId,
+}
+
 struct Check<'a> {
     reader: &'a AvroSchema,
     writer: &'a AvroSchema,
     roles: SchemaPair<'a>,
     /// Pairs that have been or are being compared. Stops the recursion for recursive records.
-    compared: HashSet<(TypeId, TypeId)>,
-    compared_in_order: Vec<(TypeId, TypeId)>,
+    compared: HashSet<TypePair>,
+    compared_in_order: Vec<TypePair>,
     differences: Vec<Difference>,
     depth: usize,
     remaining_pairs: usize,
@@ -83,10 +89,10 @@ impl Check<'_> {
     }
 
     fn compare_types(&mut self, reader: TypeId, writer: TypeId, path: &str) {
-        if self.remaining_pairs == 0 || !self.compared.insert((reader, writer)) {
+        if self.remaining_pairs == 0 || !self.compared.insert(TypePair { reader, writer }) {
             return;
         }
-        self.compared_in_order.push((reader, writer));
+        self.compared_in_order.push(TypePair { reader, writer });
         self.remaining_pairs = if self.depth < MAX_DEPTH { self.remaining_pairs - 1 } else { 0 };
         self.depth += 1;
         self.compare_kinds(reader, writer, path);

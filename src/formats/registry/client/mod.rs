@@ -109,6 +109,13 @@ impl LatestVersion {
     }
 }
 
+/// Identifies a schema in a subject.
+#[derive(PartialEq, Eq, Hash)]
+struct RegistrationKey {
+    subject: String,
+    schema_hash: [u8; 16],
+}
+
 /// A caching schema registry client.
 pub struct RegistryClient {
     settings: Settings,
@@ -117,14 +124,37 @@ pub struct RegistryClient {
     clock: SharedClock,
     /// Cached schemas by subject and ID. IDs are only unique within a context, and the subject selects the context.
     cached_schemas: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
-    /// Cached IDs of the schemas that this client registered, by subject and hash.
-    registered_ids: Mutex<HashMap<(String, [u8; 16]), i32>>,
+    /// Cached IDs of the schemas that this client registered.
+    registered_ids: Mutex<HashMap<RegistrationKey, i32>>,
 }
 
 impl fmt::Debug for RegistryClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RegistryClient").field("settings", &self.settings).finish_non_exhaustive()
     }
+}
+
+/// Where a subject contains a schema.
+#[derive(Debug, Clone, Copy)]
+pub struct SchemaRegistration {
+    /// The schema ID.
+    pub id: i32,
+    /// The version number in the subject.
+    pub version: i32,
+}
+
+struct LatestVersionResponse {
+    schema_id: i32,
+    body: Value,
+}
+
+/// The schema of a subject's version, unparsed.
+#[derive(Debug, Clone)]
+pub struct VersionDefinition {
+    /// The schema ID.
+    pub id: i32,
+    /// The schema's text and references.
+    pub definition: Definition,
 }
 
 impl RegistryClient {
@@ -258,11 +288,12 @@ impl RegistryClient {
     ///
     /// # Errors
     /// Fails if the request fails or the version does not exist.
-    pub async fn version(&self, subject: &str, number: i64) -> Result<(i32, Definition)> {
+    pub async fn version(&self, subject: &str, number: i64) -> Result<VersionDefinition> {
         let response =
             self.send("GET", &format!("/subjects/{}/versions/{number}", percent::encode(subject)), None).await?;
         let id = response.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-        Ok((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, read(&response)?))
+        let id = id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?;
+        Ok(VersionDefinition { id, definition: read(&response)? })
     }
 
     /// Returns the latest version of a subject, or `None` if there is none.
@@ -270,9 +301,9 @@ impl RegistryClient {
     /// # Errors
     /// Fails if a request fails or the schema is unusable.
     pub async fn latest(&self, subject: &str) -> Result<Option<RegisteredSchema>> {
-        let Some((id, _)) = self.fetch_latest(subject).await? else { return Ok(None) };
+        let Some(latest) = self.fetch_latest(subject).await? else { return Ok(None) };
         let is_version = true;
-        self.lookup_schema(&SchemaKey::Id(id), subject, is_version).await.map(Some)
+        self.lookup_schema(&SchemaKey::Id(latest.schema_id), subject, is_version).await.map(Some)
     }
 
     /// Like [`RegistryClient::latest`], but includes what is needed to derive a new version.
@@ -280,11 +311,13 @@ impl RegistryClient {
     /// # Errors
     /// Fails if a request fails or the schema is unusable.
     pub async fn latest_version(&self, subject: &str) -> Result<Option<LatestVersion>> {
-        let Some((id, response)) = self.fetch_latest(subject).await? else { return Ok(None) };
-        self.parse(id, &response, &SchemaKey::Id(id)).await.map(Some)
+        let Some(LatestVersionResponse { schema_id, body }) = self.fetch_latest(subject).await? else {
+            return Ok(None);
+        };
+        self.parse(schema_id, &body, &SchemaKey::Id(schema_id)).await.map(Some)
     }
 
-    async fn fetch_latest(&self, subject: &str) -> Result<Option<(i32, Value)>> {
+    async fn fetch_latest(&self, subject: &str) -> Result<Option<LatestVersionResponse>> {
         let path = format!("/subjects/{}/versions/latest", percent::encode(subject));
         let response = match self.send("GET", &path, None).await {
             // A plain 404 may mean a wrong URL, which the next request will report.
@@ -292,7 +325,8 @@ impl RegistryClient {
             response => response?,
         };
         let id = response.get("id").and_then(Value::as_i64).and_then(|id| i32::try_from(id).ok());
-        Ok(Some((id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?, response)))
+        let schema_id = id.ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))?;
+        Ok(Some(LatestVersionResponse { schema_id, body: response }))
     }
 
     /// Returns whether a subject requires forward compatibility, so that earlier versions must be able to read new
@@ -313,7 +347,7 @@ impl RegistryClient {
     /// # Errors
     /// Fails if the request fails, for example because the schema is incompatible with earlier versions.
     pub async fn register(&self, subject: &str, schema: &Definition) -> Result<i32> {
-        let key = (subject.to_owned(), schema.hash());
+        let key = RegistrationKey { subject: subject.to_owned(), schema_hash: schema.hash() };
         if let Some(id) = self.registered_ids.lock().get(&key) {
             return Ok(*id);
         }
@@ -329,11 +363,14 @@ impl RegistryClient {
     ///
     /// # Errors
     /// Fails if the request fails, for example because the subject does not contain the schema.
-    pub async fn look_up(&self, subject: &str, schema: &Definition) -> Result<(i32, i32)> {
+    pub async fn look_up(&self, subject: &str, schema: &Definition) -> Result<SchemaRegistration> {
         let response =
             self.send("POST", &format!("/subjects/{}", percent::encode(subject)), Some(body(schema))).await?;
         let number = |key: &str| response[key].as_i64().and_then(|number| i32::try_from(number).ok());
-        number("id").zip(number("version")).ok_or_else(|| RegistryError::Unreachable("a version has no id".to_owned()))
+        match (number("id"), number("version")) {
+            (Some(id), Some(version)) => Ok(SchemaRegistration { id, version }),
+            _ => Err(RegistryError::Unreachable("a version has no id".to_owned())),
+        }
     }
 
     /// Parses the schema in a response, fetching the schemas that it references.
@@ -346,7 +383,7 @@ impl RegistryClient {
         // Depth-first traversal: each fetched schema is pushed back on the stack, and completes after its own
         // references.
         let mut pending = pending_references(&definition, subject);
-        while let Some((name, fetched, reference)) = pending.pop() {
+        while let Some(PendingReference { name, fetched, reference }) = pending.pop() {
             if found.iter().any(|(known, _)| *known == name) {
                 continue;
             }
@@ -369,7 +406,7 @@ impl RegistryClient {
             };
 
             let references = pending_references(&schema, &reference.subject);
-            pending.push((name, Some(schema), reference));
+            pending.push(PendingReference { name, fetched: Some(schema), reference });
             pending.extend(references);
         }
 
@@ -386,8 +423,16 @@ fn body(schema: &Definition) -> String {
     body.to_string()
 }
 
+/// An entry on the stack of references to resolve.
+struct PendingReference {
+    name: String,
+    /// The referenced schema, once it has been fetched.
+    fetched: Option<Arc<Definition>>,
+    reference: Reference,
+}
+
 /// Returns stack entries for a schema's references, with their subjects qualified by the context of `subject`.
-fn pending_references(schema: &Definition, subject: &str) -> Vec<(String, Option<Arc<Definition>>, Reference)> {
+fn pending_references(schema: &Definition, subject: &str) -> Vec<PendingReference> {
     let context = Subject::parse(subject, DEFAULT_CONTEXT).context;
     let waiting = schema.references.iter().rev().map(|reference| {
         let subject = if reference.subject.starts_with(":.") {
@@ -395,7 +440,11 @@ fn pending_references(schema: &Definition, subject: &str) -> Vec<(String, Option
         } else {
             Subject::parse(&reference.subject, &context).to_string()
         };
-        (reference.name.clone(), None, Reference { subject, ..reference.clone() })
+        PendingReference {
+            name: reference.name.clone(),
+            fetched: None,
+            reference: Reference { subject, ..reference.clone() },
+        }
     });
     waiting.collect()
 }

@@ -188,7 +188,7 @@ impl Settings {
         keys.extend(registry_config.into_iter().map(|(key, value)| (key.strip_prefix(PREFIX).unwrap_or(key), value)));
 
         let Some(url) = keys.get("url").filter(|url| !url.trim().is_empty()) else { return Ok(None) };
-        let (urls, user_info) = parse_urls(url)?;
+        let RegistryUrls { urls, user_info } = parse_urls(url)?;
         let mut headers = credential_headers(&keys, kafka_config, user_info)?;
 
         let mut notices: Vec<String> = keys.keys().filter_map(|key| unknown(key)).collect();
@@ -251,16 +251,22 @@ impl Settings {
     }
 }
 
-/// Parses a comma-separated list of URLs. Also returns the first `user:password` that one of them contains.
-fn parse_urls(url: &str) -> Result<(Vec<HttpUrl>, Option<String>), SecurityConfigError> {
+struct RegistryUrls {
+    urls: Vec<HttpUrl>,
+    /// The first `user:password` that one of the URLs contained.
+    user_info: Option<String>,
+}
+
+/// Parses a comma-separated list of URLs.
+fn parse_urls(url: &str) -> Result<RegistryUrls, SecurityConfigError> {
     let mut urls = Vec::new();
     let mut user_info = None;
     for text in url.split(',').map(str::trim).filter(|text| !text.is_empty()) {
-        let (plain, user) = without_user(text);
-        user_info = user_info.or(user);
-        urls.push(HttpUrl::parse(&plain).ok_or_else(|| invalid_url(url, &plain))?);
+        let split = split_user_info(text);
+        user_info = user_info.or(split.user_info);
+        urls.push(HttpUrl::parse(&split.plain_url).ok_or_else(|| invalid_url(url, &split.plain_url))?);
     }
-    Ok((urls, user_info))
+    Ok(RegistryUrls { urls, user_info })
 }
 
 /// Returns the error for `entry`, an invalid URL in `list`.
@@ -336,11 +342,11 @@ fn proxy(keys: &Keys<'_>) -> Result<Option<HttpProxy>, SecurityConfigError> {
     let from_host_and_port =
         given("proxy.host").map(|host| format!("http://{host}:{}", given("proxy.port").unwrap_or("80")));
     let Some(text) = given("proxy").map(str::to_owned).or(from_host_and_port) else { return Ok(None) };
-    let (plain, user) = without_user(&text);
+    let SplitUrl { plain_url, user_info } = split_user_info(&text);
     let invalid_value =
         || SecurityConfigError("the schema registry proxy must be http://HOST:PORT or https://HOST:PORT".to_owned());
-    let authorization = user.map(|user| Secret::new(format!("Basic {}", STANDARD.encode(user))));
-    Ok(Some(HttpProxy { url: HttpUrl::parse(&plain).ok_or_else(invalid_value)?, authorization }))
+    let authorization = user_info.map(|user| Secret::new(format!("Basic {}", STANDARD.encode(user))));
+    Ok(Some(HttpProxy { url: HttpUrl::parse(&plain_url).ok_or_else(invalid_value)?, authorization }))
 }
 
 /// Returns the OAuth token endpoint, if OAuth is configured.
@@ -399,13 +405,24 @@ fn is_tls(key: &str) -> bool {
     key.starts_with("ssl.") || key == "enable.ssl.certificate.verification"
 }
 
+struct SplitUrl {
+    /// The URL without its user and password.
+    plain_url: String,
+    /// The decoded `user:password`.
+    user_info: Option<String>,
+}
+
 /// Splits the user and password from a URL.
-fn without_user(url: &str) -> (String, Option<String>) {
-    let Some((scheme, rest)) = url.split_once("://") else { return (url.to_owned(), None) };
+fn split_user_info(url: &str) -> SplitUrl {
+    let Some((scheme, rest)) = url.split_once("://") else {
+        return SplitUrl { plain_url: url.to_owned(), user_info: None };
+    };
     let end = rest.find('/').unwrap_or(rest.len());
     match rest[..end].rsplit_once('@') {
-        Some((user, host)) => (format!("{scheme}://{host}{}", &rest[end..]), percent::decode(user)),
-        None => (url.to_owned(), None),
+        Some((user, host)) => {
+            SplitUrl { plain_url: format!("{scheme}://{host}{}", &rest[end..]), user_info: percent::decode(user) }
+        }
+        None => SplitUrl { plain_url: url.to_owned(), user_info: None },
     }
 }
 

@@ -15,8 +15,16 @@ const MAX_DEPTH: usize = 10;
 pub(super) struct Anchors {
     /// Maps each anchor to the index of the first definition that has it, or to `None` for the root.
     by_name: HashMap<String, Option<usize>>,
-    /// Each definition's parent index, keyword and name.
-    definitions: Vec<(Option<usize>, &'static str, String)>,
+    definitions: Vec<DefinitionPath>,
+}
+
+/// Locates a definition relative to the schema that contains it.
+#[derive(Debug, Clone, PartialEq)]
+struct DefinitionPath {
+    /// The index of the enclosing definition, or `None` for the root.
+    parent: Option<usize>,
+    keyword: &'static str,
+    name: String,
 }
 
 impl Anchors {
@@ -40,7 +48,7 @@ impl Anchors {
         for keyword in ["$defs", "definitions"] {
             let definitions = value[keyword].as_object().into_iter().flatten();
             for (name, definition) in definitions.filter(|(name, _)| name.len() <= MAX_NAME) {
-                self.definitions.push((index, keyword, name.clone()));
+                self.definitions.push(DefinitionPath { parent: index, keyword, name: name.clone() });
                 self.add(definition, Some(self.definitions.len() - 1), depth + 1);
             }
         }
@@ -53,7 +61,7 @@ impl Anchors {
 
     fn part<'a>(&self, root: &'a Value, index: Option<usize>) -> Option<&'a Value> {
         let Some(index) = index else { return Some(root) };
-        let (around, keyword, name) = self.definitions.get(index)?;
-        self.part(root, *around)?.get(*keyword)?.get(name)
+        let DefinitionPath { parent, keyword, name } = self.definitions.get(index)?;
+        self.part(root, *parent)?.get(*keyword)?.get(name)
     }
 }

@@ -17,7 +17,7 @@ use std::collections::HashSet;
 use serde_json::{Map, Value};
 
 use super::limits::tightened;
-use super::parts::{Part, Plain, merged, parts};
+use super::parts::{ObjectNode, Part, Plain, merged, parts};
 use super::pattern::Patterns;
 use super::{JsonSchema, Node};
 use crate::difference::{Difference, SchemaPair};
@@ -49,13 +49,20 @@ pub fn differences(
 
 static ANYTHING: Value = Value::Bool(true);
 
+/// The addresses of two subschemas.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct NodePair {
+    reader: usize,
+    writer: usize,
+}
+
 struct Check<'a> {
     reader: &'a JsonSchema,
     writer: &'a JsonSchema,
     roles: SchemaPair<'a>,
     is_lenient: bool,
-    /// The addresses of the pairs currently being compared. Stops the recursion for recursive schemas.
-    comparing: HashSet<(usize, usize)>,
+    /// The pairs currently being compared. Stops the recursion for recursive schemas.
+    comparing: HashSet<NodePair>,
     patterns: Patterns<'a>,
     remaining_pairs: usize,
     depth: usize,
@@ -72,7 +79,10 @@ impl<'a> Check<'a> {
 
     /// Returns the reasons that values allowed by the writer's subschema may be invalid under the reader's.
     fn compare_nodes(&mut self, in_reader: Node<'a>, in_writer: Node<'a>, path: &str) -> Vec<Difference> {
-        let pair = (std::ptr::from_ref(in_reader.value) as usize, std::ptr::from_ref(in_writer.value) as usize);
+        let pair = NodePair {
+            reader: std::ptr::from_ref(in_reader.value) as usize,
+            writer: std::ptr::from_ref(in_writer.value) as usize,
+        };
         if self.remaining_pairs == 0 || !self.comparing.insert(pair) {
             return Vec::new();
         }
@@ -305,19 +315,21 @@ impl<'a> Check<'a> {
         let reader_properties = object(in_reader, "properties");
         let writer_properties = object(in_writer, "properties");
         self.spend_budget(
-            reader_properties.iter().chain(&writer_properties).map(|(_, properties)| properties.len()).sum::<usize>()
+            reader_properties
+                .iter()
+                .chain(&writer_properties)
+                .map(|properties| properties.members.len())
+                .sum::<usize>()
                 / 16,
         );
 
         let mut found = Vec::new();
-        for (name, schema) in reader_properties.iter().flat_map(|(_, reader_properties)| reader_properties.iter()) {
+        for (name, schema) in reader_properties.iter().flat_map(|properties| properties.members.iter()) {
             let path = format!("{path}/properties/{name}");
-            let document = reader_properties.map_or(0, |(document, _)| document);
+            let document = reader_properties.map_or(0, |properties| properties.document);
             let in_reader = Node { document, value: schema };
-            if let Some((document, value)) =
-                writer_properties.and_then(|(document, map)| Some((document, map.get(name)?)))
-            {
-                found.extend(self.compare_nodes(in_reader, Node { document, value }, &path));
+            if let Some(written) = writer_properties.and_then(|properties| properties.get(name)) {
+                found.extend(self.compare_nodes(in_reader, written, &path));
                 continue;
             }
 
@@ -345,11 +357,11 @@ impl<'a> Check<'a> {
             }
         }
 
-        for (name, value) in writer_properties.iter().flat_map(|(_, writer_properties)| writer_properties.iter()) {
-            if reader_properties.is_some_and(|(_, reader_properties)| reader_properties.contains_key(name)) {
+        for (name, value) in writer_properties.iter().flat_map(|properties| properties.members.iter()) {
+            if reader_properties.is_some_and(|properties| properties.members.contains_key(name)) {
                 continue;
             }
-            let in_writer = Node { document: writer_properties.map_or(0, |(document, _)| document), value };
+            let in_writer = Node { document: writer_properties.map_or(0, |properties| properties.document), value };
 
             let Otherwise(fallback) = self.fallback_schema(in_reader, name);
             let path = format!("{path}/properties/{name}");
@@ -402,7 +414,7 @@ impl<'a> Check<'a> {
     /// Returns the schema for an undeclared property: a matching `patternProperties` entry, or the schema for
     /// additional properties.
     fn fallback_schema(&mut self, plain: &Plain<'a>, name: &str) -> Otherwise<'a> {
-        let matching = object(plain, "patternProperties").and_then(|(document, patterns)| {
+        let matching = object(plain, "patternProperties").and_then(|ObjectNode { document, members: patterns }| {
             // Once the budget is exhausted the result is meaningless, so stop searching.
             let mut fits = |pattern| {
                 self.patterns.matches(pattern, name, &mut self.remaining_pairs).unwrap_or(self.remaining_pairs == 0)
@@ -416,7 +428,7 @@ impl<'a> Check<'a> {
     fn compare_required(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
         let reader_required = strings(in_reader.get("required"));
         let writer_required = strings(in_writer.get("required"));
-        let known = object(in_reader, "properties").map(|(_, known)| known);
+        let known = object(in_reader, "properties").map(|properties| properties.members);
         // Like other registries, ignore a required name that is missing from `properties`. A property with a default is
         // not needed either.
         let is_needed = |name: &str| match known {
@@ -449,12 +461,12 @@ impl<'a> Check<'a> {
 
         let mut found = Vec::new();
         for keyword in ["dependencies", "dependentRequired", "dependentSchemas"] {
-            let Some((document, in_reader)) = object(in_reader, keyword) else { continue };
+            let Some(ObjectNode { document, members: in_reader }) = object(in_reader, keyword) else { continue };
             let written = object(in_writer, keyword);
             self.spend_budget(in_reader.keys().map(|name| 1 + name.len() / 256).sum());
             for (name, value) in in_reader {
                 let path = format!("{path}/{keyword}/{name}");
-                let old = written.and_then(|(document, map)| Some(Node { document, value: map.get(name)? }));
+                let old = written.and_then(|written| written.get(name));
                 // A dependency is either a list of required names or a subschema.
                 let fits = match (value.as_array(), old) {
                     (Some(needed), Some(old)) => {
@@ -480,8 +492,8 @@ impl<'a> Check<'a> {
 
     /// Compares the array items of the reader and the writer: first the positional items, then the rest.
     fn compare_items(&mut self, in_reader: &Plain<'a>, in_writer: &Plain<'a>, path: &str) -> Vec<Difference> {
-        let (reader_positional, reader_rest) = items(in_reader);
-        let (writer_positional, writer_rest) = items(in_writer);
+        let ItemSchemas { positional: reader_positional, rest: reader_rest } = items(in_reader);
+        let ItemSchemas { positional: writer_positional, rest: writer_rest } = items(in_writer);
         if let (Some(one), Some(other)) = (has_positions(in_reader), has_positions(in_writer))
             && one != other
         {
@@ -503,10 +515,10 @@ impl<'a> Check<'a> {
 
 const KEEP: &str = "keep the condition";
 
-/// Returns a keyword's object value and the index of its document.
-fn object<'a>(plain: &Plain<'a>, keyword: &str) -> Option<(usize, &'a Map<String, Value>)> {
+/// Returns a keyword's object value.
+fn object<'a>(plain: &Plain<'a>, keyword: &str) -> Option<ObjectNode<'a>> {
     let node = plain.get(keyword)?;
-    Some((node.document, node.value.as_object()?))
+    Some(ObjectNode { document: node.document, members: node.value.as_object()? })
 }
 
 fn strings(node: Option<Node<'_>>) -> Vec<&str> {
@@ -528,19 +540,26 @@ fn has_positions(plain: &Plain<'_>) -> Option<bool> {
     plain.get("items").map(|items| items.value.is_array())
 }
 
-/// Returns the schemas of the positional items, and the schema for all remaining items.
-fn items<'a>(plain: &Plain<'a>) -> (Vec<Node<'a>>, Node<'a>) {
+/// The schemas of an array's items.
+struct ItemSchemas<'a> {
+    positional: Vec<Node<'a>>,
+    /// The schema of all items after the positional ones.
+    rest: Node<'a>,
+}
+
+fn items<'a>(plain: &Plain<'a>) -> ItemSchemas<'a> {
     let open = plain.get("unevaluatedItems").unwrap_or(Node { document: 0, value: &ANYTHING });
     let list = |node: Node<'a>| {
         let list = node.value.as_array().map(Vec::as_slice).unwrap_or_default();
         list.iter().map(|value| Node { value, ..node }).collect::<Vec<_>>()
     };
-    match (plain.get("prefixItems"), plain.get("items")) {
+    let (positional, rest) = match (plain.get("prefixItems"), plain.get("items")) {
         (Some(first), rest) => (list(first), rest.unwrap_or(open)),
         (None, Some(items)) if items.value.is_array() => (list(items), plain.get("additionalItems").unwrap_or(open)),
         (None, Some(items)) => (Vec::new(), items),
         (None, None) => (Vec::new(), plain.get("additionalItems").unwrap_or(open)),
-    }
+    };
+    ItemSchemas { positional, rest }
 }
 
 fn has_type(types: &[&str], kind: &str) -> bool {

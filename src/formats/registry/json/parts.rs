@@ -73,22 +73,35 @@ pub(super) enum Part<'a> {
     Never,
 }
 
+/// A JSON object in a schema.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct ObjectNode<'a> {
+    /// The index of the document that contains the object.
+    pub(super) document: usize,
+    pub(super) members: &'a Map<String, Value>,
+}
+
+impl<'a> ObjectNode<'a> {
+    pub(super) fn get(self, name: &str) -> Option<Node<'a>> {
+        Some(Node { document: self.document, value: self.members.get(name)? })
+    }
+}
+
 /// The plain keywords of one schema, or of several schemas that all apply.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Plain<'a> {
-    objects: Vec<(usize, &'a Map<String, Value>)>,
+    objects: Vec<ObjectNode<'a>>,
 }
 
 impl<'a> Plain<'a> {
     /// Returns the value of a keyword.
     pub(super) fn get(&self, keyword: &str) -> Option<Node<'a>> {
-        let mut found = self.objects.iter().filter_map(|(document, object)| Some((*document, object.get(keyword)?)));
-        found.next().map(|(document, value)| Node { document, value })
+        self.objects.iter().find_map(|object| object.get(keyword))
     }
 
     /// Returns whether any of `keywords` is present.
     fn has(&self, keywords: &[&str]) -> bool {
-        self.objects.iter().any(|(_, object)| keywords.iter().any(|keyword| object.contains_key(*keyword)))
+        self.objects.iter().any(|object| keywords.iter().any(|keyword| object.members.contains_key(*keyword)))
     }
 
     /// Returns the allowed types, or `None` if all are allowed. Without a `type` keyword, the types are inferred from
@@ -153,7 +166,7 @@ fn collect_parts<'a>(
         collect_parts(schema, target, steps + 1, seen, parts);
     }
     if object.keys().any(|keyword| !NOTES.contains(&keyword.as_str())) {
-        parts.push(Part::Plain(Plain { objects: vec![(node.document, object)] }));
+        parts.push(Part::Plain(Plain { objects: vec![ObjectNode { document: node.document, members: object }] }));
     }
 
     let nodes = |value: &'a Value| {

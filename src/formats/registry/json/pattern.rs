@@ -14,10 +14,24 @@ const SIZES: [usize; 4] = [4 << 10, 64 << 10, 1 << 20, 10 << 20];
 /// A cache of compiled patterns.
 #[derive(Debug, Default)]
 pub(super) struct Patterns<'a> {
-    /// Keyed by the pattern and whether the input is ASCII. `None` means unsupported syntax.
-    compiled: HashMap<(&'a str, bool), Option<Vec<Part>>>,
+    /// `None` means unsupported syntax.
+    compiled: HashMap<PatternKey<'a>, Option<Vec<Part>>>,
     /// The remaining step budget for compiling.
     remaining_steps: usize,
+}
+
+/// A pattern is compiled separately for ASCII input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct PatternKey<'a> {
+    pattern: &'a str,
+    is_ascii: bool,
+}
+
+/// Whether a string must match an expression.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Expectation {
+    Match,
+    NoMatch,
 }
 
 /// A regular expression that a string must match, or must not match.
@@ -25,7 +39,7 @@ pub(super) struct Patterns<'a> {
 struct Part {
     regex: Regex,
     size: usize,
-    must_match: bool,
+    expectation: Expectation,
 }
 
 impl<'a> Patterns<'a> {
@@ -42,9 +56,9 @@ impl<'a> Patterns<'a> {
             return None;
         }
 
-        let key = (pattern, text.is_ascii());
+        let key = PatternKey { pattern, is_ascii: text.is_ascii() };
         if !self.compiled.contains_key(&key) {
-            let parts = self.compile_pattern(pattern, key.1);
+            let parts = self.compile_pattern(pattern, key.is_ascii);
             if self.remaining_steps == 0 {
                 *steps_left = 0;
                 return None;
@@ -56,22 +70,25 @@ impl<'a> Patterns<'a> {
         let size: usize = parts.iter().map(|part| part.size).sum();
         // In the worst case, matching takes time proportional to the program's size times the text's length.
         *steps_left = steps_left.saturating_sub(size.saturating_mul(text.len() + 1) >> 14);
-        (*steps_left > 0).then(|| parts.iter().all(|part| part.regex.is_match(text.as_bytes()) == part.must_match))
+        let is_satisfied =
+            |part: &Part| part.regex.is_match(text.as_bytes()) == (part.expectation == Expectation::Match);
+        (*steps_left > 0).then(|| parts.iter().all(is_satisfied))
     }
 
     /// Compiles `pattern`. The `regex` crate has no lookaheads, so leading ones become separate expressions that must,
     /// or must not, match at the start. Returns `None` for any other unsupported syntax.
     fn compile_pattern(&mut self, pattern: &str, is_ascii: bool) -> Option<Vec<Part>> {
-        if let Some(whole) = self.compile_part(pattern, is_ascii, true) {
+        if let Some(whole) = self.compile_part(pattern, is_ascii, Expectation::Match) {
             return Some(vec![whole]);
         }
 
-        let mut at_start = |part: &str, must_match| self.compile_part(&format!("^(?:{part})"), is_ascii, must_match);
+        let mut at_start = |part: &str, expectation| self.compile_part(&format!("^(?:{part})"), is_ascii, expectation);
         let mut rest = pattern.strip_prefix('^')?;
         let mut parts = Vec::new();
         while let Some(inner) = rest.strip_prefix("(?=").or_else(|| rest.strip_prefix("(?!")) {
             let end = outermost(inner, b')')?;
-            parts.push(at_start(&inner[..end], rest.starts_with("(?="))?);
+            let expectation = if rest.starts_with("(?=") { Expectation::Match } else { Expectation::NoMatch };
+            parts.push(at_start(&inner[..end], expectation)?);
             rest = &inner[end + 1..];
         }
 
@@ -79,13 +96,13 @@ impl<'a> Patterns<'a> {
         if parts.is_empty() || outermost(rest, b'|').is_some() {
             return None;
         }
-        parts.push(at_start(rest, true)?);
+        parts.push(at_start(rest, Expectation::Match)?);
         Some(parts)
     }
 
     /// Compiles an expression. For ASCII input, disabling Unicode classes gives a much smaller program with the same
     /// matches.
-    fn compile_part(&mut self, pattern: &str, is_ascii: bool, must_match: bool) -> Option<Part> {
+    fn compile_part(&mut self, pattern: &str, is_ascii: bool, expectation: Expectation) -> Option<Part> {
         // Charge more for a pattern with inline flags: with the `i` flag, compiling looks up each character of a class
         // in the Unicode case tables.
         let has_flags = pattern.split("(?").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_lowercase()));
@@ -98,7 +115,7 @@ impl<'a> Patterns<'a> {
                     return None;
                 }
                 match RegexBuilder::new(pattern).unicode(is_unicode).size_limit(size).build() {
-                    Ok(regex) => return Some(Part { regex, size, must_match }),
+                    Ok(regex) => return Some(Part { regex, size, expectation }),
                     Err(regex::Error::CompiledTooBig(_)) => {}
                     Err(_) => break,
                 }

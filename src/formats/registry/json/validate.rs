@@ -126,12 +126,19 @@ struct Violation<'a, 'v> {
 type Evaluated = BTreeSet<usize>;
 type Valid<'a, 'v, T = Evaluated> = Result<T, Violation<'a, 'v>>;
 
+/// The addresses of a `$ref`'s target schema and of the value validated against it.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct RefKey {
+    schema: usize,
+    value: usize,
+}
+
 /// The state for validating one value.
 struct Run<'r, 'a, 'v> {
     validator: &'r mut Validator<'a>,
     document: &'v Document,
-    /// Memoized `$ref` results, keyed by the addresses of the target schema and the value.
-    ref_results: HashMap<(usize, usize), Valid<'a, 'v>>,
+    /// Memoized `$ref` results.
+    ref_results: HashMap<RefKey, Valid<'a, 'v>>,
     remaining_steps: usize,
 }
 
@@ -197,7 +204,7 @@ impl<'a, 'v> Run<'_, 'a, 'v> {
                     keyword_value.value.as_str().and_then(|name| self.validator.schema.resolve(name, node.document));
                 let Some(target) = target else { return Ok(true) };
                 // Memoize the result, because shared references could otherwise take exponential time.
-                let key = (address(target.value), address(value));
+                let key = RefKey { schema: address(target.value), value: address(value) };
                 let valid =
                     self.ref_results.get(&key).cloned().unwrap_or_else(|| self.validate_node(target, value, depth));
                 self.ref_results.insert(key, valid.clone());

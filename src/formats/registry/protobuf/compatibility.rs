@@ -27,12 +27,12 @@ pub fn differences(reader: &ProtoSchema, writer: &ProtoSchema, roles: SchemaPair
         check.differences.push(Difference::new("PACKAGE_CHANGED", "", problem, "keep the package"));
     }
 
-    let scopes = (in_reader.clone(), in_writer.clone());
+    let scopes = Scopes { reader: in_reader.clone(), writer: in_writer.clone() };
     check.compare_message_lists(&reader.file().messages, &writer.file().messages, &scopes, "");
     // Compare the imported messages that fields refer to.
-    while let Some((scopes, path)) = check.pending_pairs.pop() {
+    while let Some(PendingPair { scopes, path }) = check.pending_pairs.pop() {
         if let (Some(ResolvedType::Message(in_reader)), Some(ResolvedType::Message(in_writer))) =
-            (reader.get(&scopes.0), writer.get(&scopes.1))
+            (reader.get(&scopes.reader), writer.get(&scopes.writer))
         {
             check.compare_messages(in_reader, in_writer, &scopes, &path);
         }
@@ -93,15 +93,24 @@ struct Check<'a> {
     writer: &'a ProtoSchema,
     roles: SchemaPair<'a>,
     /// The pairs of imported messages that have already been queued or compared.
-    compared: HashSet<(String, String)>,
-    /// The pairs still to compare, with their paths. A worklist avoids recursion, because reference chains can have any
-    /// length.
-    pending_pairs: Vec<(Scopes, String)>,
+    compared: HashSet<Scopes>,
+    /// A worklist avoids recursion, because reference chains can have any length.
+    pending_pairs: Vec<PendingPair>,
     differences: Vec<Difference>,
 }
 
 /// The reader's and the writer's scope for name resolution.
-type Scopes = (String, String);
+#[derive(PartialEq, Eq, Hash)]
+struct Scopes {
+    reader: String,
+    writer: String,
+}
+
+/// A pair of imported messages that is still to be compared.
+struct PendingPair {
+    scopes: Scopes,
+    path: String,
+}
 
 impl Check<'_> {
     fn add(&mut self, code: &'static str, path: &str, problem: String, if_new_reads: &str, if_new_writes: &str) {
@@ -117,7 +126,10 @@ impl Check<'_> {
             let path = format!("{path}/{}", written.name);
             match by_name.get(&written.name) {
                 Some(message) => {
-                    let scopes = (full(&scopes.0, &message.name), full(&scopes.1, &written.name));
+                    let scopes = Scopes {
+                        reader: full(&scopes.reader, &message.name),
+                        writer: full(&scopes.writer, &written.name),
+                    };
                     self.compare_messages(message, written, &scopes, &path);
                     self.compare_message_lists(&message.messages, &written.messages, &scopes, &path);
                 }
@@ -209,7 +221,7 @@ impl Check<'_> {
         let reader = self.roles.reader();
         let writer = self.roles.writer();
 
-        match (shape(self.reader, in_reader, &scopes.0), shape(self.writer, in_writer, &scopes.1)) {
+        match (shape(self.reader, in_reader, &scopes.reader), shape(self.writer, in_writer, &scopes.writer)) {
             (Shape::Scalar(reader_set), Shape::Scalar(writer_set)) => {
                 // Scalars in the same set share a wire encoding. Repeated numbers may be packed, so their label matters
                 // too.
@@ -261,14 +273,15 @@ impl Check<'_> {
 
         // Messages defined in the file itself are already compared as part of the file.
         let is_in_root_file = |schema: &ProtoSchema, name: &str| std::ptr::eq(schema.file_of(name), schema.file());
+        let scopes = || Scopes { reader: reader_type.to_owned(), writer: writer_type.to_owned() };
         if is_in_root_file(reader, reader_type) && is_in_root_file(writer, writer_type)
-            || !self.compared.insert((reader_type.to_owned(), writer_type.to_owned()))
+            || !self.compared.insert(scopes())
         {
             return;
         }
 
         let path = format!("/{}", local_name(reader, reader_type).replace('.', "/"));
-        self.pending_pairs.push(((reader_type.to_owned(), writer_type.to_owned()), path));
+        self.pending_pairs.push(PendingPair { scopes: scopes(), path });
     }
 }
 

@@ -4,7 +4,9 @@
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::file::{Constant, Enum, Field, FieldType, ImportKind, Label, Message, ProtoOption, Scalar, Service, Syntax};
+use super::file::{
+    Constant, Enum, Field, FieldType, ImportKind, Label, Message, NumberRange, ProtoOption, Scalar, Service, Syntax,
+};
 use super::names::{ProtoSchema, ResolvedType, full};
 use super::options::{self, OptionTarget};
 use super::wire::{put_bytes, put_number};
@@ -118,7 +120,7 @@ impl Writer<'_> {
             put_bytes(&mut out, 4, &enum_type(enum_def));
         }
 
-        for (first, last) in &message.extension_ranges {
+        for NumberRange { first, last } in &message.extension_ranges {
             put_bytes(&mut out, 5, &range(*first, last.saturating_add(1)));
         }
         for extension in &message.extensions {
@@ -135,7 +137,7 @@ impl Writer<'_> {
             put_bytes(&mut out, 8, &oneof);
         }
 
-        for (first, last) in &message.reserved {
+        for NumberRange { first, last } in &message.reserved {
             put_bytes(&mut out, 9, &range(*first, last.saturating_add(1)));
         }
         for name in &message.reserved_names {
@@ -270,7 +272,7 @@ fn enum_type(enum_def: &Enum) -> Vec<u8> {
         put_bytes(&mut out, 2, &encoded);
     }
     put_options(&mut out, 3, &enum_def.options, OptionTarget::Enum);
-    enum_def.reserved.iter().for_each(|(first, last)| put_bytes(&mut out, 4, &range(*first, *last)));
+    enum_def.reserved.iter().for_each(|NumberRange { first, last }| put_bytes(&mut out, 4, &range(*first, *last)));
     enum_def.reserved_names.iter().for_each(|name| put_bytes(&mut out, 5, name.as_bytes()));
     out
 }

@@ -75,6 +75,31 @@ pub enum Constant {
     Message(String),
 }
 
+/// An inclusive range of field numbers or enum numbers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NumberRange {
+    /// The lowest number.
+    pub first: i32,
+    /// The highest number.
+    pub last: i32,
+}
+
+impl NumberRange {
+    /// Returns whether `number` is in the range.
+    pub fn contains(self, number: i32) -> bool {
+        (self.first..=self.last).contains(&number)
+    }
+}
+
+/// The options of an `extensions` statement.
+#[derive(Debug, Clone, PartialEq)]
+pub struct RangeOptions {
+    /// The indexes in [`Message::extension_ranges`] of the statement's ranges.
+    pub range_indexes: std::ops::Range<usize>,
+    /// The options that those ranges share.
+    pub options: Vec<ProtoOption>,
+}
+
 /// A message type.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Message {
@@ -92,12 +117,12 @@ pub struct Message {
     pub enums: Vec<Enum>,
     /// The nested `extend` blocks.
     pub extensions: Vec<Extension>,
-    /// The inclusive ranges of field numbers available to extensions.
-    pub extension_ranges: Vec<(i32, i32)>,
-    /// The options of the extension ranges in source order, each with the indexes of the ranges that share them.
-    pub range_options: Vec<(std::ops::Range<usize>, Vec<ProtoOption>)>,
-    /// The inclusive ranges of reserved field numbers.
-    pub reserved: Vec<(i32, i32)>,
+    /// The ranges of field numbers available to extensions.
+    pub extension_ranges: Vec<NumberRange>,
+    /// The options of the extension ranges, in source order.
+    pub range_options: Vec<RangeOptions>,
+    /// The ranges of reserved field numbers.
+    pub reserved: Vec<NumberRange>,
     /// The reserved field names.
     pub reserved_names: Vec<String>,
     /// The message's options.
@@ -217,8 +242,8 @@ pub struct Enum {
     pub doc: String,
     /// The enum's constants.
     pub values: Vec<EnumValue>,
-    /// The inclusive ranges of reserved numbers.
-    pub reserved: Vec<(i32, i32)>,
+    /// The ranges of reserved numbers.
+    pub reserved: Vec<NumberRange>,
     /// The reserved constant names.
     pub reserved_names: Vec<String>,
     /// The enum's options.

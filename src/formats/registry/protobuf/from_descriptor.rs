@@ -5,8 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 
 use super::descriptor::{EDITIONS, ENUM, GROUP, MESSAGE, json_name};
 use super::file::{
-    Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, Oneof,
-    ProtoFile, ProtoOption, Scalar, Service, Syntax,
+    Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, NumberRange,
+    Oneof, ProtoFile, ProtoOption, Scalar, Service, Syntax,
 };
 use super::names::find_maps;
 use super::options::{self, OptionTarget};
@@ -102,11 +102,11 @@ fn decode_message(bytes: &[u8], has_labels: bool, depth: usize) -> Decoded<Messa
             2 => fields.push(decode_field(bytes)?),
             3 => message.messages.push(decode_message(bytes, has_labels, depth + 1)?),
             4 => message.enums.push(decode_enum(bytes)?),
-            5 => message.extension_ranges.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
+            5 => message.extension_ranges.push(decode_exclusive_range(bytes)?),
             6 => add_extension(&mut message.extensions, bytes)?,
             7 => message.options = options::decode(bytes, OptionTarget::Message)?,
             8 => message.oneofs.push(decode_oneof(bytes)?),
-            9 => message.reserved.push(decode_range(bytes).map(|(first, end)| (first, end.saturating_sub(1)))?),
+            9 => message.reserved.push(decode_exclusive_range(bytes)?),
             10 => message.reserved_names.push(text(bytes)?),
             _ => {}
         }
@@ -156,12 +156,17 @@ fn decode_oneof(bytes: &[u8]) -> Decoded<Oneof> {
     Ok(oneof)
 }
 
-fn decode_range(bytes: &[u8]) -> Decoded<(i32, i32)> {
-    let mut range = (0, 0);
+/// Decodes a range whose end is exclusive, as a message's ranges are.
+fn decode_exclusive_range(bytes: &[u8]) -> Decoded<NumberRange> {
+    decode_range(bytes).map(|range| NumberRange { last: range.last.saturating_sub(1), ..range })
+}
+
+fn decode_range(bytes: &[u8]) -> Decoded<NumberRange> {
+    let mut range = NumberRange { first: 0, last: 0 };
     for field in wire::fields(bytes) {
         match field? {
-            (1, Value::Varint(start)) => range.0 = number(start),
-            (2, Value::Varint(end)) => range.1 = number(end),
+            (1, Value::Varint(start)) => range.first = number(start),
+            (2, Value::Varint(end)) => range.last = number(end),
             _ => {}
         }
     }

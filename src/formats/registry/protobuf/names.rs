@@ -3,7 +3,7 @@
 use std::collections::{HashMap, HashSet};
 
 use super::descriptor::entry_name;
-use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, Syntax};
+use super::file::{Enum, Extension, Field, FieldType, Label, Message, ProtoFile, ProtoOption, RangeOptions, Syntax};
 use super::options::{custom, feature};
 use super::sizes::MAX_NAMES;
 use super::well_known;
@@ -212,7 +212,7 @@ impl ProtoSchema {
                 for oneof in &message.oneofs {
                     add(&name, &oneof.name, &oneof.options);
                 }
-                for (ranges, options) in &message.range_options {
+                for RangeOptions { range_indexes: ranges, options } in &message.range_options {
                     add(&name, &format!("extensions {ranges:?}"), &as_custom(options));
                 }
                 pending.push((name, &message.messages, &message.enums, &message.extensions));

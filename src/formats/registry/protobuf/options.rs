@@ -88,17 +88,25 @@ const FEATURES: [(&str, &[&str]); 6] = [
 /// The field number of Confluent's `Meta` option, which stores an element's tags and parameters.
 const META: u32 = 1088;
 
+/// The options of a target that have a message as their value.
+struct ExtraOptions {
+    /// The field number of the `features` option.
+    features_number: u32,
+    /// The name of Confluent's `Meta` option.
+    meta_name: &'static str,
+}
+
 impl OptionTarget {
-    /// Returns the field number of the `features` option, and the name of Confluent's `Meta` option, for this target.
-    fn extras(self) -> Option<(u32, &'static str)> {
-        match self {
-            OptionTarget::File => Some((50, "(confluent.file_meta)")),
-            OptionTarget::Message => Some((12, "(confluent.message_meta)")),
-            OptionTarget::Field => Some((21, "(confluent.field_meta)")),
-            OptionTarget::Enum => Some((7, "(confluent.enum_meta)")),
-            OptionTarget::EnumValue => Some((2, "(confluent.enum_value_meta)")),
-            OptionTarget::Service => None,
-        }
+    fn extras(self) -> Option<ExtraOptions> {
+        let (features_number, meta_name) = match self {
+            OptionTarget::File => (50, "(confluent.file_meta)"),
+            OptionTarget::Message => (12, "(confluent.message_meta)"),
+            OptionTarget::Field => (21, "(confluent.field_meta)"),
+            OptionTarget::Enum => (7, "(confluent.enum_meta)"),
+            OptionTarget::EnumValue => (2, "(confluent.enum_value_meta)"),
+            OptionTarget::Service => return None,
+        };
+        Some(ExtraOptions { features_number, meta_name })
     }
 }
 
@@ -219,10 +227,10 @@ pub(super) fn encode(options: &[ProtoOption], target: OptionTarget) -> Vec<u8> {
             wire::put_number(&mut features, number, index as u64 + 1);
         }
     }
-    if let Some((number, _)) = target.extras()
+    if let Some(extras) = target.extras()
         && !features.is_empty()
     {
-        wire::put_bytes(&mut out, number, &features);
+        wire::put_bytes(&mut out, extras.features_number, &features);
     }
 
     out
@@ -234,7 +242,7 @@ pub(super) fn decode(bytes: &[u8], target: OptionTarget) -> Result<Vec<ProtoOpti
     let mut reader = Reader::new(bytes);
     while let Some((number, value)) = reader.field()? {
         match (target.extras(), value) {
-            (Some((features, _)), Value::Bytes(bytes)) if number == features => {
+            (Some(extras), Value::Bytes(bytes)) if number == extras.features_number => {
                 let mut reader = Reader::new(bytes);
                 while let Some((number, value)) = reader.field()? {
                     if let (Some((name, values)), Value::Varint(value @ 1..=3)) =
@@ -246,8 +254,11 @@ pub(super) fn decode(bytes: &[u8], target: OptionTarget) -> Result<Vec<ProtoOpti
                     }
                 }
             }
-            (Some((_, name)), Value::Bytes(bytes)) if number == META => {
-                options.push(ProtoOption { name: name.to_owned(), value: Constant::Message(decode_meta(bytes)?) });
+            (Some(extras), Value::Bytes(bytes)) if number == META => {
+                options.push(ProtoOption {
+                    name: extras.meta_name.to_owned(),
+                    value: Constant::Message(decode_meta(bytes)?),
+                });
             }
             _ => {}
         }

@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use super::file::{
     Constant, Enum, EnumValue, Extension, Field, FieldType, Import, ImportKind, Label, Message, Method, MethodMessage,
-    Oneof, ProtoFile, ProtoOption, Scalar, Service, Syntax,
+    NumberRange, Oneof, ProtoFile, ProtoOption, RangeOptions, Scalar, Service, Syntax,
 };
 use super::tokens::{Token, TokenKind, tokens};
 use crate::error::SchemaParseError;
@@ -333,7 +333,9 @@ impl Parser {
                     }
                     let options = self.inline_options()?;
                     if !options.is_empty() {
-                        message.range_options.push((first..message.extension_ranges.len(), options));
+                        message
+                            .range_options
+                            .push(RangeOptions { range_indexes: first..message.extension_ranges.len(), options });
                     }
                     self.expect_sign(';')?;
                 }
@@ -458,16 +460,20 @@ impl Parser {
         Ok(Extension { extendee, fields })
     }
 
-    fn range(&mut self) -> Result<(i32, i32), String> {
+    fn range(&mut self) -> Result<NumberRange, String> {
         let first = self.integer()?;
         if !self.eat_word("to") {
-            return Ok((first, first));
+            return Ok(NumberRange { first, last: first });
         }
         let last = if self.eat_word("max") { MAX_NUMBER } else { self.integer()? };
-        if last < first { Err(format!("{first} to {last} is not a valid range")) } else { Ok((first, last)) }
+        if last < first {
+            Err(format!("{first} to {last} is not a valid range"))
+        } else {
+            Ok(NumberRange { first, last })
+        }
     }
 
-    fn reserved(&mut self, ranges: &mut Vec<(i32, i32)>, names: &mut Vec<String>) -> Result<(), String> {
+    fn reserved(&mut self, ranges: &mut Vec<NumberRange>, names: &mut Vec<String>) -> Result<(), String> {
         loop {
             match self.peek() {
                 Some(TokenKind::Text(_)) => names.push(self.utf8()?),
@@ -588,7 +594,7 @@ fn check(message: &Message) -> Result<(), String> {
         if !names.insert(&field.name) {
             return Err(format!("message {name} has field {} twice", field.name));
         }
-        let is_reserved = message.reserved.iter().any(|(first, last)| (*first..=*last).contains(&field.number));
+        let is_reserved = message.reserved.iter().any(|range| range.contains(field.number));
         if is_reserved || message.reserved_names.contains(&field.name) {
             return Err(format!("field {} = {} of message {name} is reserved", field.name, field.number));
         }

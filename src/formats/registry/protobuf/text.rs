@@ -4,9 +4,11 @@ use std::collections::HashMap;
 use std::fmt::{self, Write};
 
 use super::file::{
-    Constant, Enum, Extension, Field, FieldType, ImportKind, Message, MethodMessage, ProtoFile, ProtoOption, Service,
-    Syntax,
+    Constant, Enum, Extension, Field, FieldType, ImportKind, Message, MethodMessage, NumberRange, ProtoFile,
+    ProtoOption, Service, Syntax,
 };
+
+const MAX_FIELD_NUMBER: i32 = (1 << 29) - 1;
 
 impl ProtoFile {
     /// Returns the text of the file.
@@ -31,11 +33,14 @@ impl ProtoFile {
 
 fn normalize(message: &mut Message) {
     // Keep a `oneof`'s fields together, at the position of its lowest field number.
-    let first = |oneof: usize| {
+    let lowest_number = |oneof: usize| {
         message.fields.iter().filter(|field| field.oneof == Some(oneof)).map(|field| field.number).min().unwrap_or(0)
     };
-    let firsts: Vec<i32> = (0..message.oneofs.len()).map(first).collect();
-    message.fields.sort_by_key(|field| (field.oneof.map_or(field.number, |oneof| firsts[oneof]), field.number));
+    let oneof_positions: Vec<i32> = (0..message.oneofs.len()).map(lowest_number).collect();
+    message
+        .fields
+        .sort_by_key(|field| (field.oneof.map_or(field.number, |oneof| oneof_positions[oneof]), field.number));
+
     message.options.sort_by(|a, b| a.name.cmp(&b.name));
     message.messages.iter_mut().for_each(normalize);
     message.enums.iter_mut().for_each(|enum_def| enum_def.values.sort_by_key(|value| value.number));
@@ -47,76 +52,87 @@ struct Writer {
 }
 
 /// Tracks which of a file's or message's nested messages and extensions have been printed.
-struct Inner<'a> {
+struct Declarations<'a> {
     messages: &'a [Message],
     extensions: &'a [Extension],
-    /// Maps the index of each group's message to the index of the extension that contains the group, if any.
-    groups: HashMap<usize, Option<usize>>,
+    /// Where the group is declared, for each index of a message that is a group's body.
+    group_sites: HashMap<usize, GroupSite>,
     /// Maps each group field's address to its message index. A message is the body of at most one field.
     group_bodies: HashMap<*const Field, usize>,
-    is_written: Vec<bool>,
+    is_extension_printed: Vec<bool>,
     /// The index of the next message to print.
     next_message: usize,
 }
 
-impl<'a> Inner<'a> {
-    /// Matches each group field to the message that is its body, so that the body is printed inline with the field.
-    fn new(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Inner<'a> {
-        let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
-        let added =
-            extensions.iter().zip(0..).flat_map(|(block, at)| block.fields.iter().map(move |field| (field, Some(at))));
+/// Where a group is declared.
+#[derive(Clone, Copy)]
+enum GroupSite {
+    /// Among the message's own fields.
+    Field,
+    /// In the `extend` block with this index.
+    Extension(usize),
+}
 
-        let mut groups = HashMap::new();
-        let mut bodies = HashMap::new();
-        for (field, extension) in fields.iter().map(|field| (field, None)).chain(added) {
+impl<'a> Declarations<'a> {
+    /// Matches each group field to the message that is its body, so that the body is printed inline with the field.
+    fn new(messages: &'a [Message], fields: &'a [Field], extensions: &'a [Extension]) -> Declarations<'a> {
+        let mut by_name: HashMap<&String, usize> = messages.iter().map(|message| &message.name).zip(0..).collect();
+        let own_fields = fields.iter().map(|field| (field, GroupSite::Field));
+        let extension_fields = extensions.iter().enumerate().flat_map(|(index, extension)| {
+            extension.fields.iter().map(move |field| (field, GroupSite::Extension(index)))
+        });
+
+        let mut group_sites = HashMap::new();
+        let mut group_bodies = HashMap::new();
+        for (field, site) in own_fields.chain(extension_fields) {
             if let FieldType::Group(name) = &field.kind
                 && let Some(index) = by_name.remove(name)
             {
-                groups.insert(index, extension);
-                bodies.insert(std::ptr::from_ref(field), index);
+                group_sites.insert(index, site);
+                group_bodies.insert(std::ptr::from_ref(field), index);
             }
         }
 
-        Inner {
+        Declarations {
             messages,
             extensions,
-            groups,
-            group_bodies: bodies,
-            is_written: vec![false; extensions.len()],
+            group_sites,
+            group_bodies,
+            is_extension_printed: vec![false; extensions.len()],
             next_message: 0,
         }
     }
 
     /// Returns the index of a field's message, if the field is a group.
-    fn group(&self, field: &Field) -> Option<usize> {
+    fn group_body(&self, field: &Field) -> Option<usize> {
         self.group_bodies.get(&std::ptr::from_ref(field)).copied()
     }
 }
 
 impl Writer {
     /// Starts an indented line.
-    fn line(&mut self) -> &mut String {
+    fn start_line(&mut self) -> &mut String {
         self.text.extend(std::iter::repeat_n("  ", self.depth));
         &mut self.text
     }
 
     fn doc(&mut self, doc: &str) -> fmt::Result {
         for line in doc.lines() {
-            writeln!(self.line(), "{}", format!("// {line}").trim_end())?;
+            writeln!(self.start_line(), "{}", format!("// {line}").trim_end())?;
         }
         Ok(())
     }
 
-    fn open(&mut self, doc: &str, head: &str) -> fmt::Result {
+    fn open_block(&mut self, doc: &str, head: &str) -> fmt::Result {
         self.doc(doc)?;
-        writeln!(self.line(), "{head} {{")?;
+        writeln!(self.start_line(), "{head} {{")?;
         self.depth += 1;
         Ok(())
     }
 
-    fn close(&mut self) -> fmt::Result {
+    fn close_block(&mut self) -> fmt::Result {
         self.depth -= 1;
-        writeln!(self.line(), "}}")
+        writeln!(self.start_line(), "}}")
     }
 
     fn file(&mut self, file: &ProtoFile) -> fmt::Result {
@@ -146,13 +162,13 @@ impl Writer {
         }
         self.options(&file.options)?;
 
-        let mut inner = Inner::new(&file.messages, &[], &file.extensions);
-        self.messages_before(file.messages.len(), &mut inner)?;
+        let mut declarations = Declarations::new(&file.messages, &[], &file.extensions);
+        self.messages_before(file.messages.len(), &mut declarations)?;
         for enum_def in &file.enums {
             self.text.push('\n');
             self.enum_type(enum_def)?;
         }
-        self.other_extensions(&inner)?;
+        self.remaining_extensions(&declarations)?;
         for service in &file.services {
             self.text.push('\n');
             self.service(service)?;
@@ -163,73 +179,84 @@ impl Writer {
 
     fn options(&mut self, options: &[ProtoOption]) -> fmt::Result {
         for option in options {
-            writeln!(self.line(), "option {} = {};", option.name, option.value)?;
+            writeln!(self.start_line(), "option {} = {};", option.name, option.value)?;
         }
         Ok(())
     }
 
     fn message(&mut self, message: &Message) -> fmt::Result {
-        self.open(&message.doc, &format!("message {}", message.name))?;
+        self.open_block(&message.doc, &format!("message {}", message.name))?;
         self.message_body(message)?;
-        self.close()
+        self.close_block()
     }
 
     fn message_body(&mut self, message: &Message) -> fmt::Result {
         self.options(&message.options)?;
-        let max_field_number = (1 << 29) - 1;
-        self.reserved(&message.reserved, &message.reserved_names, max_field_number)?;
+        self.reserved(&message.reserved, &message.reserved_names, MAX_FIELD_NUMBER)?;
+        self.extension_ranges(message)?;
 
-        let mut next = 0;
-        // Ranges that share options are printed in one statement.
-        let mut with_options = message.range_options.iter().peekable();
-        while next < message.extension_ranges.len() {
-            let with_shared_options = with_options.next_if(|(indexes, _)| indexes.start == next);
-            let (end, options) = with_shared_options
-                .map_or((next + 1, String::new()), |(indexes, shared_options)| (indexes.end, inline(shared_options)));
-            let ranges = message.extension_ranges[next..end].iter().map(|bounds| range(*bounds, max_field_number));
-            writeln!(self.line(), "extensions {}{options};", ranges.collect::<Vec<_>>().join(", "))?;
-            next = end;
-        }
-
-        let mut inner = Inner::new(&message.messages, &message.fields, &message.extensions);
-        let mut written = vec![false; message.oneofs.len()];
+        let mut declarations = Declarations::new(&message.messages, &message.fields, &message.extensions);
+        let mut is_oneof_printed = vec![false; message.oneofs.len()];
         for field in &message.fields {
             // A `oneof` is printed whole, at its first field.
-            if field.oneof.is_some_and(|index| std::mem::replace(&mut written[index], true)) {
-                continue;
+            if let Some(oneof) = field.oneof {
+                if is_oneof_printed[oneof] {
+                    continue;
+                }
+                is_oneof_printed[oneof] = true;
             }
-            let group = match field.oneof {
+
+            let first_group_body = match field.oneof {
                 Some(_) => {
                     let mut members = message.fields.iter().filter(|member| member.oneof == field.oneof);
-                    members.find_map(|member| inner.group(member))
+                    members.find_map(|member| declarations.group_body(member))
                 }
-                None => inner.group(field),
+                None => declarations.group_body(field),
             };
             // A group declares a message, so first print the messages that precede it, to preserve their indexes.
-            self.messages_before(group.unwrap_or(0), &mut inner)?;
+            if let Some(body_index) = first_group_body {
+                self.messages_before(body_index, &mut declarations)?;
+            }
+
             match field.oneof {
-                Some(index) => self.oneof(message, index, &inner)?,
-                None => self.field(field, &inner)?,
+                Some(index) => self.oneof(message, index, &declarations)?,
+                None => self.field(field, &declarations)?,
             }
         }
 
-        self.messages_before(message.messages.len(), &mut inner)?;
+        self.messages_before(message.messages.len(), &mut declarations)?;
         for enum_def in &message.enums {
             self.enum_type(enum_def)?;
         }
-        self.other_extensions(&inner)
+        self.remaining_extensions(&declarations)
+    }
+
+    /// Prints a message's `extensions` statements. Ranges that share options are printed in one statement.
+    fn extension_ranges(&mut self, message: &Message) -> fmt::Result {
+        let mut range_options = message.range_options.iter().peekable();
+        let mut start = 0;
+        while start < message.extension_ranges.len() {
+            let (end, options) = match range_options.next_if(|shared| shared.range_indexes.start == start) {
+                Some(shared) => (shared.range_indexes.end, inline_options(&shared.options)),
+                None => (start + 1, String::new()),
+            };
+            let ranges = format_ranges(&message.extension_ranges[start..end], MAX_FIELD_NUMBER);
+            writeln!(self.start_line(), "extensions {ranges}{options};")?;
+            start = end;
+        }
+        Ok(())
     }
 
     /// Prints the remaining messages before index `end`. Records identify a message by its index, and groups count as
     /// messages, so the order must be preserved.
-    fn messages_before(&mut self, end: usize, inner: &mut Inner<'_>) -> fmt::Result {
-        while inner.next_message < end {
-            let message = &inner.messages[inner.next_message];
-            match inner.groups.get(&inner.next_message) {
+    fn messages_before(&mut self, end: usize, declarations: &mut Declarations<'_>) -> fmt::Result {
+        while declarations.next_message < end {
+            let message = &declarations.messages[declarations.next_message];
+            match declarations.group_sites.get(&declarations.next_message) {
                 // This is the body of a group in an `extend` block, so print that block here.
-                Some(Some(extension)) if !inner.is_written[*extension] => {
-                    inner.is_written[*extension] = true;
-                    self.extension(&inner.extensions[*extension], inner)?;
+                Some(GroupSite::Extension(extension)) if !declarations.is_extension_printed[*extension] => {
+                    declarations.is_extension_printed[*extension] = true;
+                    self.extension(&declarations.extensions[*extension], declarations)?;
                 }
                 // Any other group body is printed with its field.
                 Some(_) => {}
@@ -240,75 +267,78 @@ impl Writer {
                     self.message(message)?;
                 }
             }
-            inner.next_message += 1;
+            declarations.next_message += 1;
         }
         Ok(())
     }
 
-    fn oneof(&mut self, message: &Message, index: usize, inner: &Inner<'_>) -> fmt::Result {
+    fn oneof(&mut self, message: &Message, index: usize, declarations: &Declarations<'_>) -> fmt::Result {
         let oneof = &message.oneofs[index];
-        self.open(&oneof.doc, &format!("oneof {}", oneof.name))?;
+        self.open_block(&oneof.doc, &format!("oneof {}", oneof.name))?;
         self.options(&oneof.options)?;
         for field in message.fields.iter().filter(|field| field.oneof == Some(index)) {
-            self.field(field, inner)?;
+            self.field(field, declarations)?;
         }
-        self.close()
+        self.close_block()
     }
 
-    fn field(&mut self, field: &Field, inner: &Inner<'_>) -> fmt::Result {
+    fn field(&mut self, field: &Field, declarations: &Declarations<'_>) -> fmt::Result {
         self.doc(&field.doc)?;
         let label = field.label.map(|label| format!("{} ", label.word())).unwrap_or_default();
         let Field { name, number, kind, options, .. } = field;
-        let options = inline(options);
+        let options = inline_options(options);
         if let FieldType::Group(group) = kind
-            && let Some(body) = inner.group(field).map(|index| &inner.messages[index])
+            && let Some(body) = declarations.group_body(field).map(|index| &declarations.messages[index])
         {
-            writeln!(self.line(), "{label}group {group} = {number}{options} {{")?;
+            writeln!(self.start_line(), "{label}group {group} = {number}{options} {{")?;
             self.depth += 1;
             self.message_body(body)?;
-            return self.close();
+            return self.close_block();
         }
-        writeln!(self.line(), "{label}{kind} {name} = {number}{options};")
+        writeln!(self.start_line(), "{label}{kind} {name} = {number}{options};")
     }
 
-    fn reserved(&mut self, ranges: &[(i32, i32)], names: &[String], max: i32) -> fmt::Result {
+    fn reserved(&mut self, ranges: &[NumberRange], names: &[String], max: i32) -> fmt::Result {
         if !ranges.is_empty() {
-            let ranges: Vec<String> = ranges.iter().map(|one| range(*one, max)).collect();
-            writeln!(self.line(), "reserved {};", ranges.join(", "))?;
+            writeln!(self.start_line(), "reserved {};", format_ranges(ranges, max))?;
         }
         if !names.is_empty() {
             let names: Vec<String> = names.iter().map(|name| quoted(name.as_bytes())).collect();
-            writeln!(self.line(), "reserved {};", names.join(", "))?;
+            writeln!(self.start_line(), "reserved {};", names.join(", "))?;
         }
         Ok(())
     }
 
     fn enum_type(&mut self, enum_def: &Enum) -> fmt::Result {
-        self.open(&enum_def.doc, &format!("enum {}", enum_def.name))?;
+        self.open_block(&enum_def.doc, &format!("enum {}", enum_def.name))?;
         self.options(&enum_def.options)?;
         self.reserved(&enum_def.reserved, &enum_def.reserved_names, i32::MAX)?;
         for value in &enum_def.values {
             self.doc(&value.doc)?;
-            writeln!(self.line(), "{} = {}{};", value.name, value.number, inline(&value.options))?;
+            writeln!(self.start_line(), "{} = {}{};", value.name, value.number, inline_options(&value.options))?;
         }
-        self.close()
+        self.close_block()
     }
 
-    fn other_extensions(&mut self, inner: &Inner<'_>) -> fmt::Result {
-        let mut left = inner.extensions.iter().zip(&inner.is_written).filter(|(_, is_written)| !**is_written);
-        left.try_for_each(|(extension, _)| self.extension(extension, inner))
+    fn remaining_extensions(&mut self, declarations: &Declarations<'_>) -> fmt::Result {
+        for (extension, is_printed) in declarations.extensions.iter().zip(&declarations.is_extension_printed) {
+            if !is_printed {
+                self.extension(extension, declarations)?;
+            }
+        }
+        Ok(())
     }
 
-    fn extension(&mut self, extension: &Extension, inner: &Inner<'_>) -> fmt::Result {
-        self.open("", &format!("extend {}", extension.extendee))?;
+    fn extension(&mut self, extension: &Extension, declarations: &Declarations<'_>) -> fmt::Result {
+        self.open_block("", &format!("extend {}", extension.extendee))?;
         for field in &extension.fields {
-            self.field(field, inner)?;
+            self.field(field, declarations)?;
         }
-        self.close()
+        self.close_block()
     }
 
     fn service(&mut self, service: &Service) -> fmt::Result {
-        self.open(&service.doc, &format!("service {}", service.name))?;
+        self.open_block(&service.doc, &format!("service {}", service.name))?;
         self.options(&service.options)?;
 
         for method in &service.methods {
@@ -323,28 +353,30 @@ impl Writer {
                 type_text(&method.response)
             );
             if method.options.is_empty() {
-                writeln!(self.line(), "{head};")?;
+                writeln!(self.start_line(), "{head};")?;
             } else {
-                self.open("", &head)?;
+                self.open_block("", &head)?;
                 self.options(&method.options)?;
-                self.close()?;
+                self.close_block()?;
             }
         }
 
-        self.close()
+        self.close_block()
     }
 }
 
-fn range((first, last): (i32, i32), max: i32) -> String {
-    match last {
+/// Formats a comma-separated list of ranges. `max` is the number that the keyword `max` stands for.
+fn format_ranges(ranges: &[NumberRange], max: i32) -> String {
+    let format_range = |&NumberRange { first, last }: &NumberRange| match last {
         last if last == first => first.to_string(),
         last if last == max => format!("{first} to max"),
         last => format!("{first} to {last}"),
-    }
+    };
+    ranges.iter().map(format_range).collect::<Vec<_>>().join(", ")
 }
 
 /// Formats options in brackets with a leading space, or returns an empty string if there are none.
-fn inline(options: &[ProtoOption]) -> String {
+fn inline_options(options: &[ProtoOption]) -> String {
     let each: Vec<String> = options.iter().map(|option| format!("{} = {}", option.name, option.value)).collect();
     if each.is_empty() { String::new() } else { format!(" [{}]", each.join(", ")) }
 }

@@ -22,6 +22,7 @@ use strandline_config::tiered::TopicOrigin;
 use strandline_iceberg::RowLimits;
 use strandline_iceberg::data::rows_before;
 use strandline_iceberg::manifest::DataFile;
+use strandline_iceberg::{AgeLimit, RowLimits};
 use strandline_store::Store;
 use strandline_tiered::RemotePartitionDir;
 
@@ -76,7 +77,9 @@ impl TopicTables {
             (index, modes.end_offset_in_mode(&mode, index, end).max(only_in_table))
         };
 
-        let age_limits = undone.unknown.iter().filter_map(|(index, from)| Some((*index, (*from, undone.as_of?))));
+        let age_limits = undone.unknown.iter().filter_map(|(index, from)| {
+            Some((*index, AgeLimit { from_offset: *from, before_timestamp: undone.as_of? }))
+        });
         let mut limits = RowLimits {
             end_offsets: origin_table.metadata.offsets().into_iter().map(inherited_end).collect(),
             age_limits: age_limits.collect(),

@@ -493,7 +493,7 @@ impl TopicTailReader {
                 self.scan_schema.infer_from_value(&mut inference, value);
             }
         }
-        let json = inference.finish(0, &Fields::empty())?.0;
+        let json = inference.finish(0, &Fields::empty())?.schema;
 
         if self.scan_schema.is_json_list && self.scan_schema.lacks_json_fields(&json) {
             return Ok(());

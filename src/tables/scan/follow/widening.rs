@@ -14,7 +14,7 @@ use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::infer::{Sample, SampleVisitor};
 use strandline_codecs::json_schema::{is_inferred, settles};
 use strandline_columns::join::joined;
-use strandline_columns::types::{content_of, field_of, list, map, pair_of, retyped, with_children};
+use strandline_columns::types::{content_of, field_of, list, map, map_types, retyped, with_children};
 
 use super::TopicTailReader;
 use crate::rows::DecodedArrowRows;
@@ -62,7 +62,9 @@ impl TopicTailReader {
     fn collected_fields(&self, schemas: &Arc<ValueSchemas>) -> Fields {
         let each = |visit: SampleVisitor<'_>| {
             let records = self.buffer.batches.iter().flat_map(FetchedBatch::records);
-            records.filter_map(|record| schemas.data(&record)).try_for_each(|(data, header)| visit(data, header))
+            records
+                .filter_map(|record| schemas.payload(&record))
+                .try_for_each(|payload| visit(payload.data, payload.id_header))
         };
         let mut sample = Sample::new(schemas);
         let found =
@@ -84,7 +86,7 @@ fn widened_field(known: &FieldRef, found: &FieldRef) -> FieldRef {
 /// parts are left unchanged, because they are already returned as text.
 fn widened_type(known: &DataType, found: &DataType, is_settled: bool) -> DataType {
     let content = || widened_type(content_of(known), content_of(found), is_settled);
-    match (known, pair_of(known)) {
+    match (known, map_types(known)) {
         (DataType::Null, _) => {
             if is_settled {
                 DataType::Null
@@ -96,7 +98,7 @@ fn widened_type(known: &DataType, found: &DataType, is_settled: bool) -> DataTyp
             with_children(known, |_, field| widened_type(field.data_type(), field_of(found, field.name()), is_settled))
         }
         (DataType::List(_), _) => list(content()),
-        (_, Some((key, _))) => map(key.clone(), content()),
+        (_, Some(entries)) => map(entries.key.clone(), content()),
         // `joined` falls back to text for conflicting types, in which case the known type is kept.
         _ => Some(joined(known, found)).filter(|both| *both != DataType::Utf8).unwrap_or_else(|| known.clone()),
     }

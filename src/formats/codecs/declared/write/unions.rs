@@ -32,7 +32,7 @@ impl<'a> Writer<'a> {
                     _ => Err(self.misfit(id, datum)),
                 });
             }
-            _ if has_choice && coercion == TypeCoercion::SchemaOrigin => return Err(self.misfit(id, datum)),
+            _ if has_choice && coercion == TypeCoercion::AsInferred => return Err(self.misfit(id, datum)),
             (_, Datum::Map(parts, class)) if has_choice => {
                 let branch_index = |name: &str| {
                     let names = || branches.iter().map(|branch_id| nodes[*branch_id].name.as_str());
@@ -68,8 +68,8 @@ impl<'a> Writer<'a> {
 
         let is_nested = matches!(datum, Datum::List(_) | Datum::Map(..));
         let mut branch_error = None;
-        let skips_own_type = !has_choice || coercion == TypeCoercion::Own;
-        for attempt in [TypeCoercion::Own, coercion].into_iter().skip(usize::from(skips_own_type)) {
+        let skips_own_type = !has_choice || coercion == TypeCoercion::None;
+        for attempt in [TypeCoercion::None, coercion].into_iter().skip(usize::from(skips_own_type)) {
             for index in (0..branches.len()).filter(|index| Some(*index) != null_index) {
                 self.coercion = attempt;
                 let written = write_branch(self, index, datum);
@@ -89,7 +89,7 @@ impl<'a> Writer<'a> {
 
         match (null_index, datum) {
             // pandas uses NaN for a missing value of any type.
-            (Some(index), Datum::Float(number)) if number.is_nan() && coercion == TypeCoercion::Exact => {
+            (Some(index), Datum::Float(number)) if number.is_nan() && coercion == TypeCoercion::Lossless => {
                 write_branch(self, index, Datum::Null)
             }
             _ => Err(branch_error.unwrap_or_else(|| self.misfit(id, datum))),
