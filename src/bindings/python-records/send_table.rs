@@ -608,7 +608,8 @@ pub(crate) fn _first_misfit(
     let mut batches = arrow_input::read(table)?;
     let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
     let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
-    plan.first_misfit(&mut batches).map_err(error)
+    let misfit = plan.first_misfit(&mut batches).map_err(error)?;
+    Ok(misfit.map(|row| (row.index, row.reason)))
 }
 
 /// Builds the `SentTable` result. Like `flush`, this also logs failed rows, because the application may ignore the

@@ -167,8 +167,9 @@ impl DataDir {
     fn groups(&self, py: Python<'_>) -> PyResult<Option<GroupOffsetsByTopic>> {
         let Logs::Dir(dir, ..) = &**self.inner.get()? else { return Ok(None) };
         let log = runtime::outside(py, || LocalLogSource::in_dir(dir, OFFSETS_TOPIC)).map_err(errors::storage)?;
-        let Some((source, _)) = log else { return Ok(Some(GroupOffsetsByTopic::default())) };
-        let groups = runtime::join(py, &mut runtime::apart(move || GroupOffsetsByTopic::from_log(Arc::new(source)))?)?;
+        let Some(log) = log else { return Ok(Some(GroupOffsetsByTopic::default())) };
+        let groups =
+            runtime::join(py, &mut runtime::apart(move || GroupOffsetsByTopic::from_log(Arc::new(log.source)))?)?;
         groups.map(Some).map_err(errors::scan)
     }
 }

@@ -88,7 +88,7 @@ impl NativeSearch {
         let added = std::mem::take(&mut *self.pending_topics.lock());
         self.run(py, |finder| {
             finder.add_all(added)?;
-            Ok(finder.step()?.then(|| finder.progress()))
+            Ok(finder.step()?.then(|| finder.progress()).map(|progress| (progress.done, progress.total)))
         })
     }
 }

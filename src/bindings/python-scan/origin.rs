@@ -57,7 +57,7 @@ impl TopicOrigin<'_> {
                 Arc::new(move |form| {
                     let opened = LocalLogSource::in_dir(&dir, SCHEMAS_TOPIC);
                     let opened = opened.map_err(|error| ScanError::Store(error.to_string()))?;
-                    opened.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
+                    opened.map(|log| strandline_scan::stored_schemas(Arc::new(log.source), form)).transpose()
                 })
             }
             TopicOrigin::Store(..) => Arc::new(|_| Ok(None)),
@@ -125,7 +125,7 @@ pub(crate) fn dir_topic(
 pub(crate) fn schemas(py: Python<'_>, dir: &ReadOnlyDataDir, form: ColumnForm) -> PyResult<Arc<ValueSchemas>> {
     let opened = runtime::outside(py, || LocalLogSource::in_dir(dir, SCHEMAS_TOPIC));
     match opened.map_err(errors::storage)? {
-        Some((source, _)) => strandline_scan::stored_schemas(Arc::new(source), form).map_err(errors::scan),
+        Some(log) => strandline_scan::stored_schemas(Arc::new(log.source), form).map_err(errors::scan),
         None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
             let message = format!("{} has no schemas: its broker had no schema registry", dir.root().display());

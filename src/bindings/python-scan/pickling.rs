@@ -23,8 +23,9 @@ use strandline_python_source::ClusterSource;
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    ColumnForm, FieldPath, GapPolicy, HeaderColumn, KafkaFetchSource, PartitionOffsetRange, PrimitiveSerdeFormat,
-    ScanColumn, ScanError, ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan, TopicScanSpec, ValueSchemas,
+    ColumnForm, FieldPath, GapPolicy, HeaderColumn, KafkaFetchSource, KeySchemas, PartitionOffsetRange,
+    PrimitiveSerdeFormat, ScanColumn, ScanError, ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan,
+    TopicScanSpec, ValueSchemas,
 };
 
 use crate::origin::TopicLocation;
@@ -88,7 +89,7 @@ pub(crate) fn write<'py>(
     dict.set_item("header_columns", scan_schema.header_columns.iter().map(HeaderColumn::source).collect::<Vec<_>>())?;
     dict.set_item("is_json_list", scan_schema.is_json_list)?;
     dict.set_item("value_schema", scan_schema.schemas.as_deref().and_then(UnregisteredSchemas::of))?;
-    let key_schemas = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas.as_ref());
+    let key_schemas = scan_schema.key_schemas.as_ref().map(|key| key.schemas.as_ref());
     dict.set_item("key_schema", key_schemas.and_then(UnregisteredSchemas::of))?;
     dict.set_item("key", scan_schema.key.name())?;
     dict.set_item("value", scan_schema.value.name())?;
@@ -100,7 +101,7 @@ pub(crate) fn write<'py>(
     dict.set_item("schemas", scan_schema.schemas.as_ref().map(|schemas| schemas.form() == ColumnForm::Debezium))?;
 
     let key_type =
-        scan_schema.key_schemas.map(|(_, kind)| schema_bytes(&Schema::new(vec![Field::new("key", kind, true)])));
+        scan_schema.key_schemas.map(|key| schema_bytes(&Schema::new(vec![Field::new("key", key.column_type, true)])));
     let key_type = key_type.transpose().map_err(arrow)?;
     dict.set_item("key_type", key_type.as_deref().map(|bytes| PyBytes::new(py, bytes)))?;
     let key_json = scan_schema.key_json.map(|fields| schema_bytes(&Schema::new(fields))).transpose().map_err(arrow)?;
@@ -196,8 +197,9 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     };
     parts.scan_schema.schemas = form.map(|form| restore_schemas("value_schema", form)).transpose()?;
     if let Some(bytes) = key_type {
-        let kind = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
-        parts.scan_schema.key_schemas = Some((restore_schemas("key_schema", ColumnForm::Key)?, kind));
+        let column_type = schema(&bytes).map_err(arrow)?.field(0).data_type().clone();
+        parts.scan_schema.key_schemas =
+            Some(KeySchemas { schemas: restore_schemas("key_schema", ColumnForm::Key)?, column_type });
     }
 
     // Pickles from earlier versions have no `fails_at_gaps` entry.

@@ -6,8 +6,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_common::ids::Offset;
-use strandline_scan::{PartitionOffsetRange, ScanReader, TopicScan};
+use strandline_scan::{PartitionOffsetRange, RecordPosition, ScanReader, TopicScan};
 
 type Ranges = Vec<PartitionOffsetRange>;
 
@@ -30,8 +29,8 @@ struct Ledger {
     pickled: Ranges,
     /// Whether this process has started reading a split, and so acts as a worker itself.
     has_split_reads: bool,
-    /// The partition and offset of the furthest row that `to_batches` has yielded.
-    last_yielded: Option<(i32, Offset)>,
+    /// The furthest row that `to_batches` has yielded.
+    last_yielded: Option<RecordPosition>,
 }
 
 /// A scan's handle to the shared [`Ledger`].
@@ -113,7 +112,7 @@ impl ReadTracker {
         subtract(self.scope.clone(), &accounted)
     }
 
-    pub(crate) fn last_yielded(&self) -> Option<(i32, Offset)> {
+    pub(crate) fn last_yielded(&self) -> Option<RecordPosition> {
         self.ledger.lock().last_yielded
     }
 
@@ -168,8 +167,8 @@ impl Receipt {
 }
 
 /// Returns the ranges up to and including a row. Rows are ordered by partition, then by offset.
-fn prefix(ranges: &[PartitionOffsetRange], last_row: Option<(i32, Offset)>) -> Ranges {
-    let Some((partition, offset)) = last_row else { return Vec::new() };
+fn prefix(ranges: &[PartitionOffsetRange], last_row: Option<RecordPosition>) -> Ranges {
+    let Some(RecordPosition { partition, offset }) = last_row else { return Vec::new() };
     let mut reached: Ranges = ranges.iter().copied().filter(|range| range.partition <= partition).collect();
     if let Some(last) = reached.last_mut().filter(|range| range.partition == partition) {
         last.end = offset + 1;

@@ -21,11 +21,11 @@ use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, convert, errors};
 use strandline_python_source::failure::FailureCheck;
-use strandline_scan::formats::SchemaLookup;
+use strandline_scan::formats::{DetectedParts, SchemaLookup};
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::schema::SchemaOrigin;
 use strandline_scan::{
-    Binary, ByteLimits, GapPolicy, LatestByKeySearch, ScanColumn, ScanError, ScanSchema, TopicScan, Widening,
+    Binary, ByteLimits, GapPolicy, LatestByKeySearch, ScanColumn, ScanCount, ScanError, ScanSchema, TopicScan, Widening,
 };
 
 pub use self::arguments::ScanArguments;
@@ -47,8 +47,8 @@ pub fn make<'py>(
     topic: &str,
     given: ScanArguments<'_, 'py>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    let is_key_unnamed = given.key.is_none();
-    let is_value_unnamed = given.value.is_none();
+    let is_key_omitted = given.key.is_none();
+    let is_value_omitted = given.value.is_none();
     let range_check = RangeCheck::new(origin, given.strict);
     let ResolvedScan { scan, is_auto_binary: auto, min_positions: least, start_group, .. } =
         resolve_scan(py, origin, topic, given)?;
@@ -57,7 +57,8 @@ pub fn make<'py>(
         (TopicOrigin::Cluster(source), Some(start)) => Some(GroupRun::new(Arc::clone(source), start)),
         _ => None,
     };
-    let unnamed = Some(([is_key_unnamed, is_value_unnamed && scan.scan_schema().json.is_none()], origin.catalog()?));
+    let parts = DetectedParts { keys: is_key_omitted, values: is_value_omitted && scan.scan_schema().json.is_none() };
+    let omitted_formats = Some(OmittedFormats { parts, catalog: origin.catalog()? });
 
     let native = NativeScan {
         tracker: group.is_some().then(|| ReadTracker::new(&scan)),
@@ -66,7 +67,7 @@ pub fn make<'py>(
         location: origin.place(),
         group: group.map(|group| Arc::new(ProcessLocal::new("scan", group))),
         min_positions: least,
-        omitted_formats: unnamed,
+        omitted_formats,
         range_check,
         failure: if let TopicOrigin::Cluster(source) = origin {
             source.failure().clone()
@@ -75,6 +76,13 @@ pub fn make<'py>(
         },
     };
     names::scan::Scan.call(py, (native,))
+}
+
+/// Which of `key_format` and `value_format` were omitted. Those formats are auto-detected for display.
+#[derive(Clone)]
+struct OmittedFormats {
+    parts: DetectedParts,
+    catalog: SchemaLookup,
 }
 
 /// A scan with fixed offsets and columns; the native part of `strandline.Scan`.
@@ -92,9 +100,7 @@ pub struct NativeScan {
     tracker: Option<ReadTracker>,
     /// See [`Resumed::min_positions`](crate::position::Resumed::min_positions).
     min_positions: BTreeMap<i32, Offset>,
-    /// Whether `key_format` and `value_format` were omitted, and the schema lookup used to auto-detect those formats
-    /// for display.
-    omitted_formats: Option<([bool; 2], SchemaLookup)>,
+    omitted_formats: Option<OmittedFormats>,
     range_check: RangeCheck,
     failure: FailureCheck,
 }
@@ -200,9 +206,9 @@ impl NativeScan {
     /// Return the number of records, without decoding them.
     fn count(&self, py: Python<'_>) -> PyResult<u64> {
         let scan = self.readable()?.clone();
-        let (count, lost) = work::run(py, move || scan.count_with_lost())?;
+        let ScanCount { records, lost } = work::run(py, move || scan.count_with_lost())?;
         warn_of_lost(py, &lost)?;
-        Ok(count)
+        Ok(records)
     }
 
     /// Return about how many bytes of the log it has.
@@ -296,13 +302,16 @@ impl NativeScan {
     /// The formats of its keys and its values.
     #[getter]
     fn formats(&self) -> PyResult<(&'static str, &'static str)> {
-        Ok(self.scan.get()?.scan_schema().formats())
+        let formats = self.scan.get()?.scan_schema().formats();
+        Ok((formats.key, formats.value))
     }
 
     /// Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them.
     fn displayed(&self, py: Python<'_>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
-        let Some((parts, catalog)) = self.omitted_formats.clone() else { return Ok(self.with_scan(scan)) };
+        let Some(OmittedFormats { parts, catalog }) = self.omitted_formats.clone() else {
+            return Ok(self.with_scan(scan));
+        };
         let shown = work::run(py, move || scan.displayed(parts, &catalog))?;
         Ok(NativeScan { omitted_formats: None, ..self.with_scan(shown) })
     }
@@ -328,7 +337,7 @@ impl NativeScan {
         let catalog: SchemaLookup = self
             .omitted_formats
             .as_ref()
-            .map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |unnamed| unnamed.1.clone());
+            .map_or_else(|| Arc::new(|_| Ok(None)) as SchemaLookup, |omitted| omitted.catalog.clone());
         let rows = (!reads_all).then_some(INFERRED_FROM);
         let found = work::run(py, move || scan.format_of_fields(&catalog, rows))?;
         Ok(found.map(|format| format.name()))
@@ -438,7 +447,7 @@ impl NativeScan {
     /// The partition and offset of the furthest row that `to_batches` has yielded.
     #[getter]
     fn last_yielded(&self) -> Option<(i32, Offset)> {
-        self.tracker.as_ref()?.last_yielded()
+        self.tracker.as_ref()?.last_yielded().map(|row| (row.partition, row.offset))
     }
 
     /// Whether reading the scan affects what a `with` block commits.

@@ -44,7 +44,8 @@ impl<T: Send + 'static> ScanWork<T> {
 
     /// Reports the work's progress to the current call's progress display, if there is one.
     pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
-        self.monitor.progress().map_or(Ok(()), |progress| names::scan_progress::report.call(py, progress).map(drop))
+        let Some(progress) = self.monitor.progress() else { return Ok(()) };
+        names::scan_progress::report.call(py, (progress.done, progress.total)).map(drop)
     }
 }
 

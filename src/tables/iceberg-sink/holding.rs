@@ -26,13 +26,19 @@ const MAX_HOLD_MS: Timestamp = 24 * 3_600_000;
 /// chance to run.
 const GRACE_MS: Timestamp = 60_000;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct PartitionKey {
+    topic_id: Uuid,
+    partition: i32,
+}
+
 /// How far each table has read its topic.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The next offset of each partition, by topic id.
     offsets: HashMap<Uuid, BTreeMap<i32, Offset>>,
     /// The partitions that contain records not yet in their table.
-    waits: HashMap<(Uuid, i32), Wait>,
+    waits: HashMap<PartitionKey, Wait>,
 }
 
 /// A partition's wait for its table to pass an offset.
@@ -89,14 +95,16 @@ impl IcebergTables {
         let next = progress.offsets.get(&id).and_then(|offsets| offsets.get(&name.partition)).copied().unwrap_or(0);
         // `next` is the first offset that the table lacks. If the table has caught up, no records are waiting for it.
         if next.max(log_start) >= stable_end {
-            progress.waits.remove(&(id, name.partition));
+            progress.waits.remove(&PartitionKey { topic_id: id, partition: name.partition });
             return next.max(log_start);
         }
 
         // Records are held only for a limited time, so that a stalled table cannot block retention forever.
         let until = now.saturating_add(MAX_HOLD_MS).saturating_add(values.get(key::ICEBERG_TARGET_LAG_MS));
         let new_wait = Wait { next, until, stage: Stage::Holding };
-        if self.store.is_none() && !progress.waits.contains_key(&(id, name.partition)) {
+        if self.store.is_none()
+            && !progress.waits.contains_key(&PartitionKey { topic_id: id, partition: name.partition })
+        {
             tracing::warn!(
                 partition = %name,
                 "the topic is a table, but this broker has no store, so compaction and retention wait for a day: set \
@@ -104,7 +112,7 @@ impl IcebergTables {
             );
         }
 
-        let wait = progress.waits.entry((id, name.partition)).or_insert(new_wait);
+        let wait = progress.waits.entry(PartitionKey { topic_id: id, partition: name.partition }).or_insert(new_wait);
         // The table has made progress, so restart the timeout.
         if wait.next != next {
             *wait = new_wait;
@@ -142,7 +150,7 @@ impl IcebergTables {
             });
 
             self.progress.lock().offsets.retain(|id, _| topics.contains_key(id));
-            self.progress.lock().waits.retain(|(id, _), _| topics.contains_key(id));
+            self.progress.lock().waits.retain(|key, _| topics.contains_key(&key.topic_id));
             for (id, name) in topics {
                 // This broker's own committers record their offsets directly.
                 if self.committers.lock().contains_key(&id) {

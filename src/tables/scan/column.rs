@@ -34,15 +34,20 @@ pub(super) struct ColumnBuilder {
     binary: Binary,
     cells: ColumnValueBuffer,
     nulls: NullBufferBuilder,
-    /// The index and raw bytes of each row whose length does not match the fixed width.
-    invalid_rows: Vec<(usize, Vec<u8>)>,
+    /// The rows whose length does not match the fixed width.
+    invalid_rows: Vec<InvalidRow>,
 }
 
-/// A finished column, with the index and raw bytes of each row that failed to decode. Those rows are null in the
-/// column.
+/// A finished column, with the rows that failed to decode. Those rows are null in the column.
 pub(super) struct DecodedArrowColumn {
     pub(super) array: ArrayRef,
-    pub(super) invalid_rows: Vec<(usize, Vec<u8>)>,
+    pub(super) invalid_rows: Vec<InvalidRow>,
+}
+
+/// A row whose raw bytes could not be decoded.
+pub(super) struct InvalidRow {
+    pub(super) row: usize,
+    pub(super) bytes: Vec<u8>,
 }
 
 impl ColumnBuilder {
@@ -94,7 +99,7 @@ impl ColumnBuilder {
             (ColumnValueBuffer::Fixed { width, bytes }, value) => {
                 // A null, or a value of the wrong width, still occupies one slot. The latter is reported as invalid.
                 if let Some(value) = value {
-                    self.invalid_rows.push((self.nulls.len(), value.to_vec()));
+                    self.invalid_rows.push(InvalidRow { row: self.nulls.len(), bytes: value.to_vec() });
                 }
                 bytes.resize(bytes.len() + *width, 0);
                 return self.nulls.append_null();
@@ -131,7 +136,7 @@ impl ColumnBuilder {
                 let nulls = without(array.nulls(), array.len(), &bad);
                 // Arrow requires valid UTF-8 even in null cells, so replace the invalid views with empty ones.
                 let mut views = array.views().to_vec();
-                for (row, _) in &bad {
+                for InvalidRow { row, .. } in &bad {
                     views[*row] = 0;
                 }
                 let array = BinaryViewArray::try_new(views.into(), array.data_buffers().to_vec(), nulls)?;
@@ -194,15 +199,15 @@ fn without_unused_blocks(array: BinaryViewArray) -> Result<BinaryViewArray, Arro
     BinaryViewArray::try_new(views, Vec::<Buffer>::new(), nulls)
 }
 
-fn invalid_utf8_rows<'a>(values: impl Iterator<Item = &'a [u8]>) -> Vec<(usize, Vec<u8>)> {
+fn invalid_utf8_rows<'a>(values: impl Iterator<Item = &'a [u8]>) -> Vec<InvalidRow> {
     let bad = values.enumerate().filter(|(_, value)| std::str::from_utf8(value).is_err());
-    bad.map(|(row, value)| (row, value.to_vec())).collect()
+    bad.map(|(row, value)| InvalidRow { row, bytes: value.to_vec() }).collect()
 }
 
 /// Returns the null buffer, with `rows` set to null as well.
-fn without(nulls: Option<&NullBuffer>, len: usize, rows: &[(usize, Vec<u8>)]) -> Option<NullBuffer> {
+fn without(nulls: Option<&NullBuffer>, len: usize, rows: &[InvalidRow]) -> Option<NullBuffer> {
     let mut valid: Vec<bool> = (0..len).map(|row| nulls.is_none_or(|nulls| nulls.is_valid(row))).collect();
-    rows.iter().for_each(|(row, _)| valid[*row] = false);
+    rows.iter().for_each(|invalid| valid[invalid.row] = false);
     Some(NullBuffer::from(valid))
 }
 
@@ -232,7 +237,7 @@ fn contiguous_column(
     let bad = invalid_utf8_rows((0..rows).map(|row| &values[ends[row] as usize..ends[row + 1] as usize]));
     // Arrow requires valid UTF-8 even in null cells.
     let mut sanitized = values.to_vec();
-    for (row, _) in &bad {
+    for InvalidRow { row, .. } in &bad {
         sanitized[ends[*row] as usize..ends[*row + 1] as usize].fill(b'?');
     }
     let array = build(without(nulls.as_ref(), rows, &bad), Buffer::from_vec(sanitized))?;

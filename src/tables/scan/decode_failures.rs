@@ -73,9 +73,9 @@ impl DecodeFailures {
         }
     }
 
-    /// Returns the index and the failure of the first row that failed.
-    pub(super) fn first(&self) -> Option<(usize, &DecodeFailure)> {
-        self.by_row.first_key_value().map(|(row, problem)| (*row, problem))
+    /// Returns the failure of the first row that failed.
+    pub(super) fn first(&self) -> Option<&DecodeFailure> {
+        self.by_row.values().next()
     }
 
     /// Builds the error column, which is null for rows that decoded successfully.

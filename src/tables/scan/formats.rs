@@ -19,7 +19,7 @@ use strandline_registry::framing::{self, SchemaKey};
 
 use super::ScanError;
 use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
-use super::schema::{DecodeErrorPolicy, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
+use super::schema::{DecodeErrorPolicy, KeySchemas, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
 
 /// Returns the schemas for one topic's keys or values, or `None` if there is no registry. A call may have to read a
 /// topic, so it is made only for records that carry a schema ID.
@@ -101,6 +101,15 @@ fn is_known(schemas: &ValueSchemas, id: &SchemaKey) -> Result<bool, ScanError> {
     }
 }
 
+/// The parts of a record whose format is detected automatically.
+#[derive(Debug, Clone, Copy)]
+pub struct DetectedParts {
+    /// Whether the format of the keys is detected.
+    pub keys: bool,
+    /// Whether the format of the values is detected.
+    pub values: bool,
+}
+
 impl TopicScan {
     /// Detects the format of the keys ([`ColumnForm::Key`]) or the values from about `rows` records, or from all
     /// records if `rows` is `None`.
@@ -158,7 +167,8 @@ impl TopicScan {
         let rows = Some(INFERRED_FROM);
         let scan_schema = match schemas.form() {
             ColumnForm::Key => {
-                let key_schemas = Some((schemas.clone(), self.infer_key(schemas, rows)?));
+                let key_schemas =
+                    Some(KeySchemas { schemas: schemas.clone(), column_type: self.infer_key(schemas, rows)? });
                 ScanSchema { key_schemas, ..ScanSchema::from_columns(&[ScanColumn::Key]) }
             }
             ColumnForm::Value | ColumnForm::Debezium => {
@@ -246,21 +256,22 @@ impl TopicScan {
     pub fn auto_shape(
         &self,
         mut scan_schema: ScanSchema,
-        [detects_keys, detects_values]: [bool; 2],
+        detected: DetectedParts,
         catalog: &SchemaLookup,
         rows: Option<usize>,
     ) -> Result<ScanSchema, ScanError> {
-        let key_format = if detects_keys { Some(self.format(ColumnForm::Key, catalog, rows)?) } else { None };
+        let key_format = if detected.keys { Some(self.format(ColumnForm::Key, catalog, rows)?) } else { None };
         match key_format {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
-                scan_schema.key_schemas = Some((schemas.clone(), self.infer_key(&schemas, rows)?));
+                let column_type = self.infer_key(&schemas, rows)?;
+                scan_schema.key_schemas = Some(KeySchemas { schemas, column_type });
             }
             Some(DetectedPayloadFormat::Json) => scan_schema.key_json = Some(self.infer_json_key(rows)?),
             Some(DetectedPayloadFormat::Text) => scan_schema.key = PrimitiveSerdeFormat::Utf8,
             Some(DetectedPayloadFormat::Binary) | None => {}
         }
 
-        let value_format = if detects_values { Some(self.format(ColumnForm::Value, catalog, rows)?) } else { None };
+        let value_format = if detected.values { Some(self.format(ColumnForm::Value, catalog, rows)?) } else { None };
         let fields = match value_format {
             Some(DetectedPayloadFormat::Schema(schemas)) => {
                 self.infer_schemas(scan_schema.schemas.insert(schemas), rows)?
@@ -279,15 +290,16 @@ impl TopicScan {
     ///
     /// # Errors
     /// The errors of [`TopicScan::auto_shape`].
-    pub fn displayed(&self, [keys, values]: [bool; 2], catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
+    pub fn displayed(&self, detected: DetectedParts, catalog: &SchemaLookup) -> Result<TopicScan, ScanError> {
         let has = |wanted| self.scan_schema.columns.iter().any(|(_, column)| *column == wanted);
-        let shows_keys = keys && has(ScanColumn::Key);
-        let shows_values = values && has(ScanColumn::Value);
+        let shows_keys = detected.keys && has(ScanColumn::Key);
+        let shows_values = detected.values && has(ScanColumn::Value);
 
         let detect = || {
             // Null keys look the same in every format, so do not sample the whole topic if all keys are null.
             let detects_keys = shows_keys && (self.offsets() == 0 || self.has_keys()?);
-            self.auto_shape(self.scan_schema.clone(), [detects_keys, shows_values], catalog, None)
+            let parts = DetectedParts { keys: detects_keys, values: shows_values };
+            self.auto_shape(self.scan_schema.clone(), parts, catalog, None)
         };
         let scan_schema = match self.source.as_remote() {
             Some(remote) if self.offsets() > 0 => {
@@ -337,11 +349,20 @@ impl TopicScan {
     }
 }
 
+/// The names of a scan's formats.
+#[derive(Debug, Clone, Copy)]
+pub struct FormatNames {
+    /// The format of the keys.
+    pub key: &'static str,
+    /// The format of the values.
+    pub value: &'static str,
+}
+
 impl ScanSchema {
     /// Returns the names of the key format and the value format.
-    pub fn formats(&self) -> (&'static str, &'static str) {
+    pub fn formats(&self) -> FormatNames {
         let key = match (&self.key_schemas, &self.key_json) {
-            (Some((schemas, _)), _) => schemas.format(),
+            (Some(key), _) => key.schemas.format(),
             (None, Some(_)) => "json",
             (None, None) => self.key.name(),
         };
@@ -351,6 +372,6 @@ impl ScanSchema {
             (None, Some(_)) => "json",
             (None, None) => self.value.name(),
         };
-        (key, value)
+        FormatNames { key, value }
     }
 }

@@ -12,7 +12,7 @@ use arrow_schema::ArrowError;
 use strandline_columns::{BadValue, MismatchReason};
 use strandline_record::Headers;
 
-use super::column::ColumnBuilder;
+use super::column::{ColumnBuilder, InvalidRow};
 use super::decode_failures::DecodeFailures;
 use super::schema::{Binary, PrimitiveSerdeFormat, header_fields, header_item};
 
@@ -71,7 +71,8 @@ impl<'a> HeaderValueBuilder<'a> {
 
         let reason = || format!("header {name:?} is not UTF-8: select \"{BYTES_PREFIX}{name}\" to read it as bytes");
         let invalid = column.invalid_rows.into_iter();
-        let invalid = invalid.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
+        let invalid =
+            invalid.map(|InvalidRow { row, bytes }| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
         failures.add_invalid_cells("header", "text", invalid);
         Ok(column.array)
     }

@@ -13,7 +13,7 @@ use strandline_registry::framing;
 
 use super::sample::Payloads;
 use super::scan::{INFERRED_FROM, TopicScan};
-use super::schema::{DecodeErrorPolicy, ScanSchema, SchemaOrigin};
+use super::schema::{DecodeErrorPolicy, KeySchemas, ScanSchema, SchemaOrigin};
 use super::{ScanError, json_keys};
 
 impl TopicScan {
@@ -97,8 +97,8 @@ impl TopicScan {
     /// The errors of [`TopicScan::infer_json`] and [`TopicScan::infer_schemas`].
     pub fn widened(&self) -> Result<TopicScan, ScanError> {
         let mut scan_schema = self.scan_schema.clone();
-        if let Some((schemas, kind)) = &mut scan_schema.key_schemas {
-            *kind = self.infer_key(schemas, None)?;
+        if let Some(KeySchemas { schemas, column_type }) = &mut scan_schema.key_schemas {
+            *column_type = self.infer_key(schemas, None)?;
         }
         if let Some(fields) = &mut scan_schema.key_json {
             *fields = self.infer_json_key(None)?;
@@ -143,10 +143,10 @@ impl TopicScan {
             }
         };
         // If these records have no keys, the key column keeps the type that was inferred from the rest of the topic.
-        if let Some((schemas, kind)) = &mut scan_schema.key_schemas
+        if let Some(KeySchemas { schemas, column_type }) = &mut scan_schema.key_schemas
             && let Some(key) = infer_schemas(schemas)?.fields().first()
         {
-            *kind = key_type(key);
+            *column_type = key_type(key);
         }
         if let Some(fields) = &mut scan_schema.key_json {
             let found = json_keys::infer_from(payloads, &self.scan_schema.date_fields)?;

@@ -53,6 +53,13 @@ pub(super) struct JsonKeyColumnBuilder {
     nulls: NullBufferBuilder,
 }
 
+/// A finished column of JSON keys.
+pub(super) struct DecodedJsonKeys {
+    pub(super) array: ArrayRef,
+    /// Whether any valid key failed to match its inferred type.
+    pub(super) has_misfits: bool,
+}
+
 impl JsonKeyColumnBuilder {
     pub(super) fn new(fields: &Fields) -> JsonKeyColumnBuilder {
         let json = JsonBuilder::new(&Arc::new(Schema::new(fields.clone())), SchemaOrigin::Fields);
@@ -69,12 +76,11 @@ impl JsonKeyColumnBuilder {
         self.json.has_loose_values()
     }
 
-    /// Returns the column, and whether any valid key failed to match its inferred type.
     pub(super) fn finish(
         mut self,
         problems: &mut DecodeFailures,
         notices: &mut DecodeWarnings,
-    ) -> Result<(ArrayRef, bool), ScanError> {
+    ) -> Result<DecodedJsonKeys, ScanError> {
         let decoded = self.json.finish()?;
         let mut has_misfits = false;
         for bad in &decoded.bad_values {
@@ -87,6 +93,6 @@ impl JsonKeyColumnBuilder {
         notices.left_out.extend(decoded.omitted_fields.into_iter().map(|(name, count)| (format!("key.{name}"), count)));
         let rows = self.nulls.len();
         let keys = StructArray::try_new_with_length(self.fields, decoded.columns, self.nulls.finish(), rows)?;
-        Ok((Arc::new(keys), has_misfits))
+        Ok(DecodedJsonKeys { array: Arc::new(keys), has_misfits })
     }
 }

@@ -13,11 +13,20 @@ thread_local! {
     static CURRENT: RefCell<Option<ScanMonitor>> = const { RefCell::new(None) };
 }
 
+/// How far a read or a search has advanced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct OffsetProgress {
+    /// The number of offsets processed so far.
+    pub done: u64,
+    /// The total number of offsets to process.
+    pub total: u64,
+}
+
 /// A handle to the scan work of one thread. Clones share their state.
 #[derive(Debug, Clone, Default)]
 pub struct ScanMonitor {
     cancellation: Shutdown,
-    progress: Arc<Mutex<Option<(u64, u64)>>>,
+    progress: Arc<Mutex<Option<OffsetProgress>>>,
 }
 
 /// Restores the thread's previous monitor, even after a panic.
@@ -41,8 +50,8 @@ impl ScanMonitor {
         self.cancellation.begin();
     }
 
-    /// Returns the number of offsets that the current reader has read, and the total number to read.
-    pub fn progress(&self) -> Option<(u64, u64)> {
+    /// Returns the progress of the current reader.
+    pub fn progress(&self) -> Option<OffsetProgress> {
         *self.progress.lock()
     }
 }
@@ -51,7 +60,7 @@ impl ScanMonitor {
 pub(crate) fn report(done: u64, total: u64) {
     CURRENT.with_borrow(|monitor| {
         if let Some(monitor) = monitor {
-            *monitor.progress.lock() = Some((done, total));
+            *monitor.progress.lock() = Some(OffsetProgress { done, total });
         }
     });
 }

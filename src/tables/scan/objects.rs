@@ -25,24 +25,31 @@ pub(super) struct JsonEncodingPlan {
     pub(super) warning: OnceLock<String>,
 }
 
+/// A column whose type cannot be written as JSON.
+#[derive(Debug)]
+pub(super) struct UnsupportedColumn<'a> {
+    pub(super) column: &'a Field,
+    /// Why not, and how to fix it.
+    pub(super) advice: &'static str,
+}
+
 impl JsonEncodingPlan {
     /// Creates a plan for `columns`, given as pairs of table index and field.
     ///
     /// # Errors
-    /// Returns the first column whose type cannot be written as JSON, with advice on how to fix it.
+    /// Returns the first column whose type cannot be written as JSON.
     pub(super) fn new<'a>(
         columns: &[(usize, &'a Field)],
         style: Style,
-    ) -> Result<JsonEncodingPlan, (&'a Field, &'static str)> {
+    ) -> Result<JsonEncodingPlan, UnsupportedColumn<'a>> {
         for (_, column) in columns {
             if column.extension_type_name() == Some("pandas.period") {
-                return Err((*column, "its values are pandas periods: convert them to text with astype(str)"));
+                let advice = "its values are pandas periods: convert them to text with astype(str)";
+                return Err(UnsupportedColumn { column, advice });
             }
             if Encoder::new(column, &new_empty_array(column.data_type()), style.into()).is_none() {
-                return Err((
-                    *column,
-                    "JSON does not support this type: cast the column to text or a number, or drop it",
-                ));
+                let advice = "JSON does not support this type: cast the column to text or a number, or drop it";
+                return Err(UnsupportedColumn { column, advice });
             }
         }
         let warning =

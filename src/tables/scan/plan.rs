@@ -413,7 +413,8 @@ pub(super) fn json_encoding_plan(
     columns: &[(usize, &Field)],
 ) -> Result<JsonEncodingPlan, ArrowProduceError> {
     let style = if what == "key" { Style::Arrow } else { Style::Value };
-    JsonEncodingPlan::new(columns, style).map_err(|(field, instead)| invalid_column(what, field, instead))
+    JsonEncodingPlan::new(columns, style)
+        .map_err(|unsupported| invalid_column(what, unsupported.column, unsupported.advice))
 }
 
 /// The columns of a table, by name.

@@ -20,6 +20,15 @@ use super::plan::{
 use super::source::SharedScanSource;
 use super::stored::newest_messages;
 
+/// A row of a table that cannot be encoded.
+#[derive(Debug, Clone)]
+pub struct UnencodableRow {
+    /// The row's index in the table.
+    pub index: u64,
+    /// Why the row cannot be encoded.
+    pub reason: String,
+}
+
 impl ArrowProducePlan {
     /// Like [`ArrowProducePlan::new`], with declared key and value schemas. A column that the value schema names is
     /// included in the value, even if it also has another role.
@@ -86,14 +95,14 @@ impl ArrowProducePlan {
         ArrowProducePlan { value: KeyOrValueEncodingPlan::Encoded(Box::new(values)), ..self }
     }
 
-    /// Returns the index of the first row that cannot be encoded, and the reason. Nothing is sent.
+    /// Returns the first row that cannot be encoded. Nothing is sent.
     ///
     /// # Errors
     /// [`ArrowProduceError::Invalid`] if the batches cannot be read.
     pub fn first_misfit(
         &self,
         batches: &mut dyn Iterator<Item = Result<RecordBatch, ArrowError>>,
-    ) -> Result<Option<(u64, String)>, ArrowProduceError> {
+    ) -> Result<Option<UnencodableRow>, ArrowProduceError> {
         let mut first_row = 0;
         let mut found = None;
         while found.is_none()
@@ -102,7 +111,11 @@ impl ArrowProducePlan {
             let checked = batch.and_then(|batch| {
                 let unused_topic = "";
                 let result = self.each_record(&batch, unused_topic, |row, record| {
-                    found = found.take().or_else(|| Some((first_row + row as u64, record.err()?.to_string())));
+                    if found.is_none()
+                        && let Err(error) = record
+                    {
+                        found = Some(UnencodableRow { index: first_row + row as u64, reason: error.to_string() });
+                    }
                 });
                 first_row += batch.num_rows() as u64;
                 result

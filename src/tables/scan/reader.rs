@@ -20,13 +20,22 @@ use super::exact_cast::exact_cast;
 use super::missing::LostRange;
 use super::outgrown::{OutgrownParts, Widening};
 use super::parallel::PartitionBatchRange;
-use super::row_positions::RowPositions;
+use super::row_positions::{RecordPosition, RowPositions};
 use super::rows::DecodedArrowRows;
 use super::scan::TopicScan;
 use super::schema::{Binary, DecodeErrorPolicy, ScanSchema};
 
 /// The number of bytes sampled to estimate the size of a scan.
 const ESTIMATE_BYTES: u64 = 4 << 20;
+
+/// The result of [`TopicScan::count_with_lost`].
+#[derive(Debug)]
+pub struct ScanCount {
+    /// The number of records.
+    pub records: u64,
+    /// The deleted offsets that were skipped.
+    pub lost: Vec<LostRange>,
+}
 
 impl TopicScan {
     /// Returns a reader that starts at the beginning of the scan and uses the scan's schema.
@@ -99,7 +108,7 @@ impl TopicScan {
     }
 
     fn read_as(&self, schema: SchemaRef, scan_schema: ScanSchema) -> ScanReader {
-        let key_schemas = scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+        let key_schemas = scan_schema.key_schemas.as_ref().map(|key| &key.schemas);
         for schemas in scan_schema.schemas.iter().chain(key_schemas) {
             schemas.set_topic(self.topic());
             schemas.forget_failed_lookups();
@@ -163,16 +172,16 @@ impl TopicScan {
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
     pub fn count(&self) -> Result<u64, ScanError> {
-        Ok(self.count_with_lost()?.0)
+        Ok(self.count_with_lost()?.records)
     }
 
     /// Like [`TopicScan::count`], but also returns the deleted offsets that were skipped.
     ///
     /// # Errors
     /// The errors of [`ScanReader::next_batch`].
-    pub fn count_with_lost(&self) -> Result<(u64, Vec<LostRange>), ScanError> {
+    pub fn count_with_lost(&self) -> Result<ScanCount, ScanError> {
         if let Some(rows) = self.selected_rows() {
-            return Ok((rows.min(self.limit.unwrap_or(u64::MAX)), Vec::new()));
+            return Ok(ScanCount { records: rows.min(self.limit.unwrap_or(u64::MAX)), lost: Vec::new() });
         }
         let mut count = 0;
         if self.selection.is_some() {
@@ -180,7 +189,7 @@ impl TopicScan {
             while let Some(batch) = reader.next_batch()? {
                 count += batch.num_rows() as u64;
             }
-            return Ok((count, reader.take_lost()));
+            return Ok(ScanCount { records: count, lost: reader.take_lost() });
         }
 
         let limit = self.limit.unwrap_or(u64::MAX);
@@ -207,7 +216,7 @@ impl TopicScan {
                 count += self.times.find_matches(&batch, &range).map_err(corrupt)?.count;
             }
         }
-        Ok((count.min(limit), chunks.lost))
+        Ok(ScanCount { records: count.min(limit), lost: chunks.lost })
     }
 }
 
@@ -226,7 +235,7 @@ pub struct ScanReader {
     schema: SchemaRef,
     /// Decoded rows that have not been returned yet.
     ready: Option<ReadyRows>,
-    last_row: Option<(i32, Offset)>,
+    last_row: Option<RecordPosition>,
     rows_until_limit: u64,
     unreturned_selected_rows: u64,
     /// An error that is deferred until the preceding rows have been returned.
@@ -271,7 +280,7 @@ impl ScanReader {
     }
 
     /// Returns the partition and offset of the last row that was returned.
-    pub fn last_row(&self) -> Option<(i32, Offset)> {
+    pub fn last_row(&self) -> Option<RecordPosition> {
         self.last_row
     }
 

@@ -7,11 +7,11 @@ use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
 use strandline_columns::lists;
 
 use super::ScanError;
-use super::formats::{DetectedPayloadFormat, SchemaLookup};
+use super::formats::{DetectedParts, DetectedPayloadFormat, SchemaLookup};
 use super::projection::{misspelled, selects_unknown_column, with_field_value};
 use super::read_format::ReadFormat;
 use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
-use super::schema::{PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
+use super::schema::{KeySchemas, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
 
 /// How to decode the keys or the values of a scan.
 #[derive(Debug, Clone)]
@@ -126,11 +126,12 @@ impl ColumnRequest {
 
         if let Some(schemas) = &self.key.schemas {
             let key_type = self.scan_to_sample(scan)?.infer_key(schemas, rows)?;
-            scan_schema.key_schemas = Some((schemas.clone(), key_type));
+            scan_schema.key_schemas = Some(KeySchemas { schemas: schemas.clone(), column_type: key_type });
         } else if self.key.format == ReadFormat::Json {
             scan_schema.key_json = Some(self.scan_to_sample(scan)?.infer_json_key(rows)?);
         } else if self.key.format == ReadFormat::Auto {
-            scan_schema = self.scan_to_sample(scan)?.auto_shape(scan_schema, [true, false], &self.catalog, rows)?;
+            let detected = DetectedParts { keys: true, values: false };
+            scan_schema = self.scan_to_sample(scan)?.auto_shape(scan_schema, detected, &self.catalog, rows)?;
         }
         Ok(scan_schema)
     }

@@ -18,13 +18,13 @@ use strandline_record::{Batch, BatchError, RecordView, batches};
 
 use super::ScanError;
 use super::cell_bytes::CellBuffers;
-use super::column::ColumnBuilder;
+use super::column::{ColumnBuilder, InvalidRow};
 use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::{HeaderValueBuilder, HeadersBuilder};
 use super::json_keys::JsonKeyColumnBuilder;
-use super::row_positions::RowPositions;
-use super::schema::{DecodeErrorPolicy, ScanColumn, ScanSchema, SchemaOrigin, UntypedFields};
+use super::row_positions::{PartitionRun, RowPositions};
+use super::schema::{DecodeErrorPolicy, ProjectedValueFields, ScanColumn, ScanSchema, SchemaOrigin, UntypedFields};
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
@@ -44,8 +44,8 @@ const JSON_LIST_HINT: &str = "to read JSON lines or an array of objects, pass va
 pub(super) struct ArrowRowsBuilder<'a> {
     scan_schema: &'a ScanSchema,
     schema: SchemaRef,
-    /// The run-length encoded partition column, as pairs of partition and exclusive end row.
-    partition_runs: Vec<(Arc<TopicPartition>, usize)>,
+    /// The run-length encoded partition column.
+    partition_runs: Vec<PartitionRun<Arc<TopicPartition>>>,
     offsets: Vec<Offset>,
     timestamps: Vec<i64>,
     timestamp_validity: NullBufferBuilder,
@@ -119,6 +119,18 @@ struct FinishedColumns {
     header_values: BTreeMap<usize, ArrayRef>,
 }
 
+/// The key and value columns that are read as bytes, text or numbers.
+struct PrimitiveColumns {
+    key: Option<ArrayRef>,
+    value: Option<ArrayRef>,
+}
+
+/// A row that could not be decoded.
+struct FailedRow {
+    row: usize,
+    error: ScanError,
+}
+
 impl<'a> ArrowRowsBuilder<'a> {
     /// Creates a builder for up to `max_rows` rows.
     pub(super) fn new(
@@ -129,25 +141,28 @@ impl<'a> ArrowRowsBuilder<'a> {
     ) -> ArrowRowsBuilder<'a> {
         let is_projected = |column| scan_schema.columns.iter().any(|(_, projected)| *projected == column);
         let mut uncast_values = None;
-        let (json, schema_values) = match (scan_schema.projected_value_fields(untyped_fields), &scan_schema.schemas) {
-            (Some((projected, schema)), Some(schemas)) => {
-                let casts = scan_schema.inferred == SchemaOrigin::No
-                    && schema.fields().iter().any(|field| declared_types::needs_cast(field));
-                uncast_values = (casts && scan_schema.on_error == DecodeErrorPolicy::Column).then(Vec::new);
-                let schema = if casts { declared_types::decodable(&schema) } else { schema };
-                (None, Some((projected, SchemaBuilder::new(schemas, schema, scan_schema.inferred))))
-            }
-            (wanted, _) => {
-                (wanted.map(|(projected, schema)| (projected, JsonBuilder::new(&schema, scan_schema.inferred))), None)
-            }
-        };
+        let (json_values, schema_values) =
+            match (scan_schema.projected_value_fields(untyped_fields), &scan_schema.schemas) {
+                (Some(ProjectedValueFields { indexes, schema }), Some(schemas)) => {
+                    let casts = scan_schema.inferred == SchemaOrigin::No
+                        && schema.fields().iter().any(|field| declared_types::needs_cast(field));
+                    uncast_values = (casts && scan_schema.on_error == DecodeErrorPolicy::Column).then(Vec::new);
+                    let schema = if casts { declared_types::decodable(&schema) } else { schema };
+                    let builder = SchemaBuilder::new(schemas, schema, scan_schema.inferred);
+                    (None, Some(ProjectedFields { indexes, builder }))
+                }
+                (Some(ProjectedValueFields { indexes, schema }), None) => {
+                    (Some(ProjectedFields { indexes, builder: JsonBuilder::new(&schema, scan_schema.inferred) }), None)
+                }
+                (None, _) => (None, None),
+            };
 
         let mut schema_keys = None;
         let mut json_keys = None;
         if is_projected(ScanColumn::Key) {
-            schema_keys = scan_schema.key_schemas.as_ref().map(|(schemas, _)| {
+            schema_keys = scan_schema.key_schemas.as_ref().map(|key| {
                 let wanted = Schema::new(vec![Field::new(KEY, scan_schema.key_type(), true)]);
-                SchemaBuilder::new(schemas, Arc::new(wanted), SchemaOrigin::Types)
+                SchemaBuilder::new(&key.schemas, Arc::new(wanted), SchemaOrigin::Types)
             });
             json_keys = scan_schema.key_json.as_ref().map(JsonKeyColumnBuilder::new);
         }
@@ -171,8 +186,8 @@ impl<'a> ArrowRowsBuilder<'a> {
             headers: is_projected(ScanColumn::Headers).then(HeadersBuilder::new),
             header_values,
             tombstones: is_projected(ScanColumn::Tombstone).then(|| BooleanBufferBuilder::new(0)),
-            json_values: json.map(|(indexes, builder)| ProjectedFields { indexes, builder }),
-            schema_values: schema_values.map(|(indexes, builder)| ProjectedFields { indexes, builder }),
+            json_values,
+            schema_values,
             uncast_values,
             schema_keys,
             json_keys,
@@ -380,8 +395,8 @@ impl<'a> ArrowRowsBuilder<'a> {
     /// Records the partition of the rows that were added last.
     fn extend_partition_run(&mut self, partition: &Arc<TopicPartition>) {
         match self.partition_runs.last_mut() {
-            Some((last, rows)) if Arc::ptr_eq(last, partition) => *rows = self.offsets.len(),
-            _ => self.partition_runs.push((partition.clone(), self.offsets.len())),
+            Some(run) if Arc::ptr_eq(&run.partition, partition) => run.end_row = self.offsets.len(),
+            _ => self.partition_runs.push(PartitionRun { partition: partition.clone(), end_row: self.offsets.len() }),
         }
     }
 
@@ -391,7 +406,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         debug_assert_eq!(self.timestamps.len(), rows, "every row has a timestamp slot");
 
         let mut problems = DecodeFailures::new(rows);
-        let (raw_key, value) = self.finish_key_and_value(&mut problems)?;
+        let PrimitiveColumns { key: raw_key, value } = self.finish_key_and_value(&mut problems)?;
 
         let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
         let mut misfits = false;
@@ -430,9 +445,9 @@ impl<'a> ArrowRowsBuilder<'a> {
             keys = decoded.columns.into_iter().next();
         }
         if let Some(builder) = self.json_keys.take() {
-            let (column, has_misfits) = builder.finish(&mut problems, &mut notices)?;
-            keys = Some(column);
-            misfits |= has_misfits;
+            let decoded = builder.finish(&mut problems, &mut notices)?;
+            keys = Some(decoded.array);
+            misfits |= decoded.has_misfits;
         }
 
         let mut header_values = BTreeMap::new();
@@ -452,19 +467,19 @@ impl<'a> ArrowRowsBuilder<'a> {
         let options = RecordBatchOptions::new().with_row_count(Some(rows));
         let batch = RecordBatch::try_new_with_options(self.schema.clone(), arrays, &options)?;
         let (batch, failed) = match failed {
-            Some((row, error)) => (batch.slice(0, row), Some(error)),
+            Some(FailedRow { row, error }) => (batch.slice(0, row), Some(error)),
             None => (batch, None),
         };
-        let partition_runs = self.partition_runs.iter().map(|(name, end)| (name.partition, *end)).collect();
+        let partition_runs = self
+            .partition_runs
+            .iter()
+            .map(|run| PartitionRun { partition: run.partition.partition, end_row: run.end_row })
+            .collect();
         let positions = RowPositions { partition_runs, offsets };
         Ok(DecodedArrowRows { batch, error: failed, has_misfits: misfits, has_loose_values, notices, positions })
     }
 
-    /// Returns the key and value columns that are read as bytes, text or numbers.
-    fn finish_key_and_value(
-        &mut self,
-        problems: &mut DecodeFailures,
-    ) -> Result<(Option<ArrayRef>, Option<ArrayRef>), ScanError> {
+    fn finish_key_and_value(&mut self, problems: &mut DecodeFailures) -> Result<PrimitiveColumns, ScanError> {
         let mut key = self.key.take().map(ColumnBuilder::finish).transpose()?;
         let mut value = self.value.take().map(ColumnBuilder::finish).transpose()?;
         for (column, decoding, finished) in
@@ -475,11 +490,12 @@ impl<'a> ArrowRowsBuilder<'a> {
                 None => "its bytes are not UTF-8".to_owned(),
             };
             let bad = finished.iter_mut().flat_map(|finished| finished.invalid_rows.drain(..));
-            let bad = bad.map(|(row, bytes)| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
+            let bad =
+                bad.map(|InvalidRow { row, bytes }| BadValue { row, bytes, reason: MismatchReason::Value(reason()) });
             problems.add_invalid_cells(column, decoding.name(), bad);
         }
 
-        Ok((key.map(|key| key.array), value.map(|value| value.array)))
+        Ok(PrimitiveColumns { key: key.map(|key| key.array), value: value.map(|value| value.array) })
     }
 
     /// Returns the columns of the JSON values.
@@ -525,9 +541,9 @@ impl<'a> ArrowRowsBuilder<'a> {
     ) -> Result<ValueColumns, ScanError> {
         let mut decoded = values.finish()?;
         if self.scan_schema.inferred == SchemaOrigin::No
-            && let Some((_, declared)) = self.scan_schema.projected_value_fields(UntypedFields::AsText)
+            && let Some(declared) = self.scan_schema.projected_value_fields(UntypedFields::AsText)
         {
-            for (column, field) in decoded.columns.iter_mut().zip(declared.fields()) {
+            for (column, field) in decoded.columns.iter_mut().zip(declared.schema.fields()) {
                 if declared_types::needs_cast(field) {
                     let raw = self.uncast_values.as_deref().unwrap_or_default();
                     if decoded.is_protobuf {
@@ -588,18 +604,18 @@ impl<'a> ArrowRowsBuilder<'a> {
     }
 
     fn partition_column(&self) -> Int32Array {
-        let mut values = Vec::with_capacity(self.partition_runs.last().map_or(0, |(_, end)| *end));
-        for (partition, end) in &self.partition_runs {
-            values.resize(*end, partition.partition);
+        let mut values = Vec::with_capacity(self.partition_runs.last().map_or(0, |run| run.end_row));
+        for run in &self.partition_runs {
+            values.resize(run.end_row, run.partition.partition);
         }
         Int32Array::from(values)
     }
 
-    /// Returns the first row that could not be decoded, and the error.
-    fn first_failure(&self, problems: &DecodeFailures) -> Option<(usize, ScanError)> {
-        let (row, problem) = problems.first()?;
-        let (partition, _) = self.partition_runs.iter().find(|(_, end)| row < *end)?;
-        let partition = TopicPartition::clone(partition);
+    fn first_failure(&self, problems: &DecodeFailures) -> Option<FailedRow> {
+        let problem = problems.first()?;
+        let row = problem.bad.row;
+        let run = self.partition_runs.iter().find(|run| row < run.end_row)?;
+        let partition = TopicPartition::clone(&run.partition);
         let offset = self.offsets[row];
 
         let error = match &problem.bad.reason {
@@ -618,7 +634,7 @@ impl<'a> ArrowRowsBuilder<'a> {
                 reason: reason.clone(),
             },
         };
-        Some((row, error))
+        Some(FailedRow { row, error })
     }
 }
 

@@ -202,6 +202,15 @@ impl DecodeErrorPolicy {
     }
 }
 
+/// How to decode keys that are schema-encoded.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeySchemas {
+    /// The schemas of the keys.
+    pub schemas: Arc<ValueSchemas>,
+    /// The type of the key column.
+    pub column_type: DataType,
+}
+
 /// The columns of a scan: their content, names and types.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ScanSchema {
@@ -221,8 +230,8 @@ pub struct ScanSchema {
     pub paths: Vec<FieldPath>,
     /// The value schemas, if values are schema-encoded. The fields in `json` then come from these schemas.
     pub schemas: Option<Arc<ValueSchemas>>,
-    /// The key schemas and the type of the key column, if keys are schema-encoded.
-    pub key_schemas: Option<(Arc<ValueSchemas>, DataType)>,
+    /// Set if keys are schema-encoded.
+    pub key_schemas: Option<KeySchemas>,
     /// The fields of the key, if it is a JSON object.
     pub key_json: Option<Fields>,
     /// Whether the value's fields were declared or inferred.
@@ -437,7 +446,7 @@ impl ScanSchema {
         }
 
         match self.projected_value_fields(UntypedFields::AsText) {
-            Some((_, fields)) if self.schemas.is_none() => Ok(strandline_columns::check(&fields)?),
+            Some(projected) if self.schemas.is_none() => Ok(strandline_columns::check(&projected.schema)?),
             _ => Ok(()),
         }
     }
@@ -480,11 +489,18 @@ impl ScanSchema {
     }
 }
 
+/// The distinct value fields that a scan's columns need.
+pub(super) struct ProjectedValueFields {
+    /// The index of each field in [`ScanSchema::json`].
+    pub(super) indexes: Vec<usize>,
+    pub(super) schema: SchemaRef,
+}
+
 impl ScanSchema {
     /// Returns the type of the key column.
     pub(super) fn key_type(&self) -> DataType {
         match &self.key_schemas {
-            Some((_, kind)) => laid_out(kind, self.binary),
+            Some(key) => laid_out(&key.column_type, self.binary),
             None => self.key_json.clone().map_or_else(|| self.key.data_type(self.binary), DataType::Struct),
         }
     }
@@ -525,7 +541,7 @@ impl ScanSchema {
     /// Returns the indexes and the schema of the distinct value fields that the columns need. All fields are nullable,
     /// because a value may omit them. Types are as in [`ScanSchema::schema`], or exactly as inferred with
     /// [`UntypedFields::AsNull`].
-    pub(super) fn projected_value_fields(&self, untyped_fields: UntypedFields) -> Option<(Vec<usize>, SchemaRef)> {
+    pub(super) fn projected_value_fields(&self, untyped_fields: UntypedFields) -> Option<ProjectedValueFields> {
         let raw = untyped_fields == UntypedFields::AsNull;
         let json = self.json.as_ref()?;
         let mut seen = HashSet::new();
@@ -536,7 +552,7 @@ impl ScanSchema {
             .filter_map(|index| json.fields().get(*index))
             .map(|field| field.as_ref().clone().with_data_type(self.shown_type(field, raw)).with_nullable(true));
         let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
-        Some((shown, schema))
+        Some(ProjectedValueFields { indexes: shown, schema })
     }
 }
 

@@ -151,6 +151,15 @@ pub struct LocalLogSource {
     _temp_dir: Option<Arc<dyn Any + Send + Sync>>,
 }
 
+/// A topic that was opened in a stopped broker's data directory.
+#[derive(Debug, Clone)]
+pub struct OpenedLocalLog {
+    /// The topic's partitions.
+    pub source: LocalLogSource,
+    /// Warnings about corrupt data that was skipped.
+    pub warnings: Vec<String>,
+}
+
 impl LocalLogSource {
     /// Creates a source from the logs of a topic, by partition.
     pub fn new(topic: impl Into<String>, partitions: BTreeMap<i32, LocalPartition>) -> LocalLogSource {
@@ -167,27 +176,27 @@ impl LocalLogSource {
         LocalLogSource { _temp_dir: Some(temp_dir), ..self }
     }
 
-    /// Opens a topic in a stopped broker's data directory, readable up to each log end offset. Also returns warnings
-    /// about corrupt data that was skipped. Returns `None` if the directory contains no log for the topic.
+    /// Opens a topic in a stopped broker's data directory, readable up to each log end offset. Returns `None` if the
+    /// directory contains no log for the topic.
     ///
     /// # Errors
     /// The errors of [`ReadOnlyDataDir::open_topic`].
-    pub fn in_dir(dir: &ReadOnlyDataDir, topic: &str) -> Result<Option<(LocalLogSource, Vec<String>)>, StorageError> {
+    pub fn in_dir(dir: &ReadOnlyDataDir, topic: &str) -> Result<Option<OpenedLocalLog>, StorageError> {
         Ok(LocalLogSource::from_logs(topic, dir.open_topic(topic)?))
     }
 
     /// Like [`LocalLogSource::in_dir`], for logs that are already open.
-    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, ReadOnlyLog>) -> Option<(LocalLogSource, Vec<String>)> {
-        let mut notes = Vec::new();
+    pub(crate) fn from_logs(topic: &str, logs: BTreeMap<i32, ReadOnlyLog>) -> Option<OpenedLocalLog> {
+        let mut warnings = Vec::new();
         let mut partitions = BTreeMap::new();
         for (partition, log) in logs {
             let topic_partition = TopicPartition::new(topic, partition);
-            notes.extend(log.report.notes.iter().map(|note| format!("{topic_partition}: {note}")));
+            warnings.extend(log.report.notes.iter().map(|note| format!("{topic_partition}: {note}")));
             let end = log.reader.log_end_offset();
             partitions.insert(partition, LocalPartition { reader: log.reader, end });
         }
 
-        (!partitions.is_empty()).then(|| (LocalLogSource::new(topic, partitions), notes))
+        (!partitions.is_empty()).then(|| OpenedLocalLog { source: LocalLogSource::new(topic, partitions), warnings })
     }
 
     /// Returns a copy that skips CRC verification.

@@ -147,8 +147,8 @@ impl Find {
         let stop = stop_signal(connector)?;
         // A search error is not returned yet, so that the matches found before it are still printed.
         let searched = search(&mut finder, &stop);
-        let groups = LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?
-            .map(|(source, _)| GroupOffsetsByTopic::from_log(Arc::new(source)));
+        let groups =
+            LocalLogSource::in_dir(&dir, OFFSETS_TOPIC)?.map(|log| GroupOffsetsByTopic::from_log(Arc::new(log.source)));
         self.print(&finder.finish(), Some(groups.transpose()?.unwrap_or_default()), searched, &stop)
     }
 
@@ -195,7 +195,8 @@ fn search(finder: &mut TopicSearcher, stop: &Shutdown) -> Result<(), ScanError> 
     while matches!(step, Ok(true)) && !stop.has_begun() {
         step = finder.step();
         status.show(|| {
-            let [done, total] = <[u64; 2]>::from(finder.progress()).map(|count| grouped(count as i64));
+            let progress = finder.progress();
+            let [done, total] = [progress.done, progress.total].map(|count| grouped(count as i64));
             format!("searched {done} of {total} offsets")
         });
     }

@@ -25,7 +25,7 @@ use strandline_config::ConfigScope;
 use strandline_load::csv::DecimalSeparator;
 use strandline_load::{self as files, Csv, CsvOptions, InputFile, RecordBatches, Utf8Reader, lines, text};
 use strandline_scan::plan::{KeyOrValueColumnMapping, with_key};
-use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer};
+use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer, UnencodableRow};
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -324,8 +324,8 @@ impl Load {
         let (batches, options) = rows;
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
-        let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
-        Err(Failure::Message(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
+        let Some(UnencodableRow { index, reason }) = plan.first_misfit(&mut batches)? else { return Ok(()) };
+        Err(Failure::Message(format!("{}: record {}: {reason}; nothing was sent", self.file.display(), index + 1)))
     }
 
     /// Checks the `--timestamp` column, and returns its oldest value.

@@ -22,7 +22,7 @@ use strandline_config::ConfigScope;
 use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
-use strandline_scan::formats::SchemaLookup;
+use strandline_scan::formats::{DetectedParts, SchemaLookup};
 use strandline_scan::projection::selects_field;
 use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
@@ -30,8 +30,8 @@ use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
 use strandline_scan::store::data_dir::DataDirTopicSource;
 use strandline_scan::{
-    Binary, ColumnForm, ExpiredTimeRange, GapPolicy, KafkaFetchSource, LocalLogSource, ReadFormat, ScanError,
-    ScanOptions, ScanSchema, TopicScan, ValueSchemas, without_old_expiries,
+    Binary, ColumnForm, ExpiredTimeRange, GapPolicy, KafkaFetchSource, KeySchemas, LocalLogSource, ReadFormat,
+    ScanError, ScanOptions, ScanSchema, TopicScan, ValueSchemas, without_old_expiries,
 };
 
 use super::Failure;
@@ -347,7 +347,7 @@ impl ScanTopic {
             _ => None,
         };
         let key_schemas = match schemas.key {
-            Some(schemas) => Some((schemas.clone(), scan.infer_key(&schemas, None)?)),
+            Some(schemas) => Some(KeySchemas { column_type: scan.infer_key(&schemas, None)?, schemas }),
             None => None,
         };
 
@@ -355,16 +355,16 @@ impl ScanTopic {
         let inferred = if json.is_some() { SchemaOrigin::Fields } else { SchemaOrigin::No };
         let key_json = (key == ReadFormat::Json).then(|| scan.infer_json_key(None)).transpose()?;
         let scan_schema = ScanSchema { json, schemas: schemas.value, key_schemas, key_json, inferred, ..scan_schema };
-        let mut scan_schema =
-            scan.auto_shape(scan_schema, [key == ReadFormat::Auto, value == ReadFormat::Auto], catalog, None)?;
+        let detected = DetectedParts { keys: key == ReadFormat::Auto, values: value == ReadFormat::Auto };
+        let mut scan_schema = scan.auto_shape(scan_schema, detected, catalog, None)?;
 
         if self.format == Format::Table {
             // A table is for people to read, so decode keys and values unless a format was requested.
-            let is_default = [
-                self.key_format.is_none() && key == ReadFormat::BINARY,
-                self.value_format.is_none() && value == ReadFormat::BINARY,
-            ];
-            match scan.auto_shape(scan_schema.clone(), is_default, catalog, None) {
+            let unspecified = DetectedParts {
+                keys: self.key_format.is_none() && key == ReadFormat::BINARY,
+                values: self.value_format.is_none() && value == ReadFormat::BINARY,
+            };
+            match scan.auto_shape(scan_schema.clone(), unspecified, catalog, None) {
                 Ok(readable_schema) => scan_schema = readable_schema,
                 Err(error @ (ScanError::Registry(_) | ScanError::Invalid(_))) => {
                     eprintln!("strandline: showing raw bytes because decoding failed: {error}");
@@ -442,7 +442,7 @@ pub(super) fn catalog_in_dir(dir: &ReadOnlyDataDir) -> SchemaLookup {
     let log = LocalLogSource::in_dir(dir, SCHEMAS_TOPIC).map_err(|error| error.to_string());
     Arc::new(move |form| {
         let log = log.clone().map_err(ScanError::Store)?;
-        log.map(|(source, _)| strandline_scan::stored_schemas(Arc::new(source), form)).transpose()
+        log.map(|opened| strandline_scan::stored_schemas(Arc::new(opened.source), form)).transpose()
     })
 }
 
@@ -455,7 +455,7 @@ struct Schemas {
 /// Loads the schemas stored in a data directory.
 fn scan_data_dir(dir: &ReadOnlyDataDir, form: ColumnForm) -> Result<Arc<ValueSchemas>, Failure> {
     match LocalLogSource::in_dir(dir, SCHEMAS_TOPIC)? {
-        Some((source, _)) => Ok(strandline_scan::stored_schemas(Arc::new(source), form)?),
+        Some(opened) => Ok(strandline_scan::stored_schemas(Arc::new(opened.source), form)?),
         None if form == ColumnForm::Debezium => Ok(ValueSchemas::of_plain_changes()),
         None => {
             let message = format!("{} has no schemas: its broker had no schema registry", dir.root().display());

@@ -11,10 +11,10 @@ use axum::Json;
 use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::ids::Timestamp;
 use strandline_scan::find::{GroupOffsetsByTopic, SearchResult, TopicSearcher};
 use strandline_scan::scan::ScanBound;
-use strandline_scan::{KafkaFetchSource, ScanError};
+use strandline_scan::{KafkaFetchSource, RecordPosition, ScanError};
 
 use crate::answer::{Params, Problem};
 use crate::{Console, REQUEST_TIMEOUT};
@@ -37,9 +37,6 @@ pub(super) struct Search {
     next: Option<String>,
 }
 
-/// The partition and offset at which a search resumes.
-type Resume = (i32, Offset);
-
 /// Handles `GET /api/find`.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
@@ -47,7 +44,7 @@ pub(super) async fn get(
 ) -> Result<Json<Value>, Problem> {
     let finder = TopicSearcher::new(&search.text, MAX_HITS)?;
     // `next` is the previous page's cursor, `topic:partition:offset`. Without it, start before the first topic.
-    let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", (0, 0))), parse)?;
+    let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", RecordPosition::default())), parse)?;
 
     let topics = console.with_timeout(console.admin().list_topics()).await?;
     let names: Vec<Arc<str>> =
@@ -94,12 +91,12 @@ pub(super) async fn get(
         "notes": found.notes.iter().cloned().chain(groups.warning()).collect::<Vec<_>>(),
         "searched_topics": searched_topics,
         "topics": topics.len(),
-        "next": next.map(|(topic, (partition, offset))| format!("{topic}:{partition}:{offset}")),
+        "next": next.map(|(topic, RecordPosition { partition, offset })| format!("{topic}:{partition}:{offset}")),
     })))
 }
 
 /// The hits of one response, and the position at which the search resumes.
-type Page = (SearchResult, Option<(Arc<str>, Resume)>);
+type Page = (SearchResult, Option<(Arc<str>, RecordPosition)>);
 
 /// Searches `topics` until the time budget runs out, starting the first topic at `resume`. Every call makes progress.
 fn read(
@@ -107,7 +104,7 @@ fn read(
     mut finder: TopicSearcher,
     topics: &[Arc<str>],
     start: &ScanBound,
-    mut resume: Option<Resume>,
+    mut resume: Option<RecordPosition>,
 ) -> Result<Page, ScanError> {
     let network = console.admin().network();
     let catalog = console.catalog();
@@ -116,14 +113,14 @@ fn read(
 
     for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
         if index > 0 && clock.monotonic() >= deadline {
-            return Ok((finder.finish(), Some((group[0].clone(), (0, 0)))));
+            return Ok((finder.finish(), Some((group[0].clone(), RecordPosition::default()))));
         }
 
         let sources =
             group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, REQUEST_TIMEOUT)));
         let searches = sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest]));
         finder.add_all(searches.collect())?;
-        if let Some((partition, offset)) = resume.take() {
+        if let Some(RecordPosition { partition, offset }) = resume.take() {
             finder.skip_to(&group[0], partition, offset);
         }
 
@@ -139,11 +136,11 @@ fn read(
     Ok((finder.finish(), None))
 }
 
-fn parse(next: &str) -> Result<(&str, Resume), Problem> {
+fn parse(next: &str) -> Result<(&str, RecordPosition), Problem> {
     let parts = || {
         let (topic, rest) = next.split_once(':')?;
         let (partition, offset) = rest.split_once(':')?;
-        Some((topic, (partition.parse().ok()?, offset.parse().ok()?)))
+        Some((topic, RecordPosition { partition: partition.parse().ok()?, offset: offset.parse().ok()? }))
     };
     parts().ok_or_else(|| {
         Problem::invalid(format!("next is {next:?}: it must be the value of next in an earlier response"))

@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::tiered::TopicOrigin;
-use strandline_iceberg::RowLimits;
 use strandline_iceberg::data::rows_before;
 use strandline_iceberg::manifest::DataFile;
 use strandline_iceberg::{AgeLimit, RowLimits};
@@ -59,7 +58,8 @@ impl TopicTables {
         shutdown: &Shutdown,
         now: Timestamp,
     ) -> Result<()> {
-        let Some((origin, origin_dir, origin_table)) = newest_table(store, origin).await? else {
+        let Some(AncestorTable { origin, dir: origin_dir, table: origin_table }) = newest_table(store, origin).await?
+        else {
             let table = self.table.dir().url();
             tracing::warn!(table, "the store has no table of the origin: this one begins with the topic's records");
             return Ok(());
@@ -122,13 +122,20 @@ fn origin_table_dir(store: &Store, origin_dir: &RemotePartitionDir, suffix: &str
     )
 }
 
+/// An ancestor topic, with its directory in the store and its table.
+struct AncestorTable {
+    origin: TopicOrigin,
+    dir: RemotePartitionDir,
+    table: Table,
+}
+
 /// Finds the most recent ancestor topic whose table has read or inherited any rows, and returns it with that table.
-async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<(TopicOrigin, RemotePartitionDir, Table)>> {
+async fn newest_table(store: &Store, origin: TopicOrigin) -> Result<Option<AncestorTable>> {
     for origin in std::iter::successors(Some(origin), TopicOrigin::skip_to_earlier_origin) {
         let Some(origin_dir) = RemotePartitionDir::from_topic_prefix(&origin.folder, 0) else { break };
         let table = Table::open_if_exists(origin_table_dir(store, &origin_dir, "")).await?;
         if let Some(table) = table.filter(|table| !table.metadata.offsets().is_empty()) {
-            return Ok(Some((origin, origin_dir, table)));
+            return Ok(Some(AncestorTable { origin, dir: origin_dir, table }));
         }
     }
     Ok(None)

@@ -16,6 +16,7 @@ use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::NetworkClient;
+use strandline_network::offsets::IsolationLevel;
 use strandline_network::scheduler::FetchEstimates;
 use strandline_protocol::ErrorCode;
 
@@ -148,7 +149,8 @@ impl KafkaFetchSource {
     /// Returns the current offset ranges of these partitions, including uncommitted records.
     fn log_bounds(&self, partitions: Vec<i32>) -> std::result::Result<Vec<PartitionOffsetRange>, ScanError> {
         let source = self.clone();
-        self.wait(async move { source.current_bounds(Some(&partitions), false).await })
+        let read_committed = false;
+        self.wait(async move { source.current_bounds(Some(&partitions), read_committed).await })
     }
 
     /// Runs `sample` ahead of a read that follows immediately. The cache is validated before sampling, while it is
@@ -239,7 +241,8 @@ impl ScanSource for KafkaFetchSource {
             _ => {
                 let source = self.clone();
                 let partitions = partitions.to_vec();
-                self.wait(async move { source.lookup_offsets(&partitions, lookup_time(timestamp), false).await })?
+                let isolation = IsolationLevel::ReadUncommitted;
+                self.wait(async move { source.lookup_offsets(&partitions, lookup_time(timestamp), isolation).await })?
             }
         };
         // ListOffsets returns -1 for a partition that has no record at or after the timestamp.

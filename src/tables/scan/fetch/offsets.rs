@@ -65,12 +65,10 @@ impl KafkaFetchSource {
         &self,
         partitions: &[i32],
         timestamp: Timestamp,
-        read_committed: bool,
+        isolation: IsolationLevel,
     ) -> Result<BTreeMap<i32, Offset>> {
         let wanted: HashMap<_, _> = partitions.iter().map(|index| (self.topic_partition(*index), timestamp)).collect();
-        let found =
-            list_offsets(&self.network, &wanted, IsolationLevel::from_read_committed(read_committed), self.timeout)
-                .await?;
+        let found = list_offsets(&self.network, &wanted, isolation, self.timeout).await?;
         Ok(found.into_iter().map(|(name, listed)| (name.partition, listed.offset)).collect())
     }
 
@@ -80,8 +78,8 @@ impl KafkaFetchSource {
         ranges: &[PartitionOffsetRange],
     ) -> Result<Vec<PartitionOffsetRange>> {
         let partitions: Vec<i32> = ranges.iter().map(|range| range.partition).collect();
-        let read_committed = false;
-        let local_starts = match self.lookup_offsets(&partitions, EARLIEST_LOCAL, read_committed).await {
+        let isolation = IsolationLevel::ReadUncommitted;
+        let local_starts = match self.lookup_offsets(&partitions, EARLIEST_LOCAL, isolation).await {
             // Brokers too old to support this lookup have no tiered storage.
             Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => BTreeMap::new(),
             result => result?,
@@ -96,7 +94,7 @@ impl KafkaFetchSource {
         }
 
         // Deletions raise both offsets. Looking up the log start last keeps deleted records from counting as tiered.
-        let log_starts = self.lookup_offsets(&partitions, EARLIEST, read_committed).await?;
+        let log_starts = self.lookup_offsets(&partitions, EARLIEST, isolation).await?;
         let tiered = partitions
             .into_iter()
             .filter_map(|partition| to_range(partition, log_starts.get(&partition), local_starts.get(&partition)));
@@ -148,8 +146,8 @@ impl KafkaFetchSource {
 
         let indexes: Vec<i32> = partitions.iter().map(|name| name.partition).collect();
         let (starts, ends) = try_join(
-            self.lookup_offsets(&indexes, EARLIEST, false),
-            self.lookup_offsets(&indexes, LATEST, read_committed),
+            self.lookup_offsets(&indexes, EARLIEST, IsolationLevel::ReadUncommitted),
+            self.lookup_offsets(&indexes, LATEST, IsolationLevel::from_read_committed(read_committed)),
         )
         .await?;
         let range = |partition| to_range(partition, starts.get(&partition), ends.get(&partition));
@@ -194,8 +192,10 @@ impl KafkaFetchSource {
             // Connect early: a search ends by asking every group coordinator which groups have read the hits.
             preconnect::to_small_cluster(network, &[BrokerConnectionPurpose::Group]);
             let read_committed = false;
-            let lookups =
-                join(try_bounds(network, &partitions, read_committed), try_offsets(network, timed, read_committed));
+            let lookups = join(
+                try_bounds(network, &partitions, read_committed),
+                try_offsets(network, timed, IsolationLevel::from_read_committed(read_committed)),
+            );
             let (bounds, by_time) = client.with_timeout(lookups).await?;
 
             let mut sources = Vec::new();
@@ -224,10 +224,10 @@ pub(super) fn lookup_time(timestamp: Timestamp) -> Timestamp {
 async fn try_offsets(
     network: &NetworkClient,
     wanted: Vec<(TopicPartition, Timestamp)>,
-    read_committed: bool,
+    isolation: IsolationLevel,
 ) -> OffsetsByPartition {
     let mut offsets = HashMap::new();
-    list_offsets_each(network, &wanted, read_committed, |results| {
+    list_offsets_each(network, &wanted, isolation.is_read_committed(), |results| {
         offsets.extend(results.into_iter().filter_map(|(name, listed)| Some((name, listed.ok()?.offset))));
     })
     .await;
@@ -241,7 +241,9 @@ async fn try_bounds(
     read_committed: bool,
 ) -> [OffsetsByPartition; 2] {
     let at = |timestamp| partitions.iter().map(|name| (name.clone(), timestamp)).collect();
-    join(try_offsets(network, at(EARLIEST), false), try_offsets(network, at(LATEST), read_committed)).await.into()
+    let starts = try_offsets(network, at(EARLIEST), IsolationLevel::ReadUncommitted);
+    let ends = try_offsets(network, at(LATEST), IsolationLevel::from_read_committed(read_committed));
+    join(starts, ends).await.into()
 }
 
 /// Returns the range of every partition, or `None` if any offset is missing.

@@ -48,7 +48,9 @@ impl GroupOffsetsByTopic {
                     match (found.as_ref().err().and_then(ClientError::code), found) {
                         (Some(ErrorCode::GROUP_ID_NOT_FOUND), _) => {}
                         (Some(ErrorCode::GROUP_AUTHORIZATION_FAILED), _) => groups.unauthorized_groups.push(id.clone()),
-                        (_, found) => found?.into_iter().for_each(|(name, offset)| groups.add(id, name, offset)),
+                        (_, found) => {
+                            found?.into_iter().for_each(|found| groups.add(id, found.partition, found.committed_offset))
+                        }
                     }
                 }
             }
@@ -104,21 +106,36 @@ impl GroupOffsetsByTopic {
     }
 }
 
+/// A partition that a group reads.
+struct GroupPartition {
+    partition: TopicPartition,
+    committed_offset: Option<Offset>,
+}
+
 /// Returns a group's assigned partitions (without an offset), followed by its committed offsets.
-async fn partitions_of(admin: &Admin, id: &str) -> Result<Vec<(TopicPartition, Option<Offset>)>> {
+async fn partitions_of(admin: &Admin, id: &str) -> Result<Vec<GroupPartition>> {
     let Some((_, group)) = admin.describe_groups(&[id.to_owned()]).await?.pop() else { return Ok(Vec::new()) };
     let group = group?;
     let committed: Vec<_> = if group.is_share_group() {
-        admin.share_start_offsets(id).await?.into_iter().map(|(name, start)| (name, Some(start))).collect()
+        admin
+            .share_start_offsets(id)
+            .await?
+            .into_iter()
+            .map(|(partition, start)| GroupPartition { partition, committed_offset: Some(start) })
+            .collect()
     } else {
         admin
             .group_offsets(id, None)
             .await?
             .into_iter()
-            .map(|(name, committed)| (name, Some(committed.offset)))
+            .map(|(partition, committed)| GroupPartition { partition, committed_offset: Some(committed.offset) })
             .collect()
     };
-    let assigned = group.members.into_iter().flat_map(|member| member.assignment).map(|name| (name, None));
+    let assigned = group
+        .members
+        .into_iter()
+        .flat_map(|member| member.assignment)
+        .map(|partition| GroupPartition { partition, committed_offset: None });
     Ok(assigned.chain(committed).collect())
 }
 

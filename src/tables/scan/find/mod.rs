@@ -27,12 +27,12 @@ use strandline_record::{Batch, BatchError, EndTxnMarker, batches};
 
 pub use self::groups::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 pub use self::matcher::{SchemaToJsonDecoder, TextMatcher};
-use crate::ScanError;
 use crate::fetch::{KafkaFetchCursor, KafkaFetchSource};
 use crate::formats::SchemaLookup;
 use crate::scan::{ScanBound, ScanOptions, TopicScan};
 use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches, SharedScanSource};
 use crate::time_range::TimeRange;
+use crate::{OffsetProgress, RecordPosition, ScanError};
 
 /// The default maximum number of hits.
 pub const LIMIT: usize = 10_000;
@@ -206,20 +206,20 @@ impl TopicSearcher {
         Ok(())
     }
 
-    /// Returns the number of offsets searched so far, and the total number to search.
-    pub fn progress(&self) -> (u64, u64) {
+    /// Returns how many of the offsets to search have been searched.
+    pub fn progress(&self) -> OffsetProgress {
         let left: i64 = self.pending_ranges.iter().map(|part| (part.range.end - part.range.start).max(0)).sum();
-        (self.total_offsets - left as u64, self.total_offsets)
+        OffsetProgress { done: self.total_offsets - left as u64, total: self.total_offsets }
     }
 
     /// Returns the topic, partition and offset from which another search can resume. Returns `None` if the search is
     /// finished or a hit is still waiting for its transaction marker.
-    pub fn position(&self) -> Option<(&str, (i32, Offset))> {
+    pub fn position(&self) -> Option<(&str, RecordPosition)> {
         if !self.hits_in_open_transactions.is_empty() {
             return None;
         }
         let part = self.pending_ranges.front()?;
-        Some((part.topic.source.topic(), (part.range.partition, part.range.start)))
+        Some((part.topic.source.topic(), RecordPosition { partition: part.range.partition, offset: part.range.start }))
     }
 
     /// Resumes from a saved [position](TopicSearcher::position), which must be in the first topic. Call this before the
@@ -349,7 +349,8 @@ impl TopicSearcher {
         if let RangeCursor::Own(Some(cursor)) = &mut part.cursor {
             return cursor.next();
         }
-        let mut cursor = source.open(PartitionOffsetRange { end: part.log_end, ..part.range }, false)?;
+        let read_committed = false;
+        let mut cursor = source.open(PartitionOffsetRange { end: part.log_end, ..part.range }, read_committed)?;
         let chunk = cursor.next();
         part.cursor = RangeCursor::Own(Some(cursor));
         chunk

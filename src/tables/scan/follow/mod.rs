@@ -233,7 +233,7 @@ impl TopicTailReader {
                 let expects_no_more = has_fetched_all || !self.revoked.is_empty();
                 let is_due = batch_wait == Some(Duration::ZERO) || (batch_wait.is_some() && expects_no_more);
                 if is_due || (batch_wait.is_some() && time_left == Some(Duration::ZERO)) {
-                    let key_schemas = self.scan_schema.key_schemas.as_ref().map(|(schemas, _)| schemas);
+                    let key_schemas = self.scan_schema.key_schemas.as_ref().map(|key| &key.schemas);
                     for schemas in self.scan_schema.schemas.iter().chain(key_schemas) {
                         schemas.set_topic(&self.topic);
                         schemas.load(self.buffer.batches.iter().flat_map(FetchedBatch::records)).await?;

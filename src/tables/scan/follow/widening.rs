@@ -18,7 +18,7 @@ use strandline_columns::types::{content_of, field_of, list, map, map_types, rety
 
 use super::TopicTailReader;
 use crate::rows::DecodedArrowRows;
-use crate::schema::DecodeErrorPolicy;
+use crate::schema::{DecodeErrorPolicy, KeySchemas};
 
 impl TopicTailReader {
     /// Widens the columns if the `decoded` rows require it. Returns whether any type changed.
@@ -49,8 +49,9 @@ impl TopicTailReader {
             *json = Arc::new(Schema::new(json.fields().iter().map(wider).collect::<Fields>()));
         }
 
-        if let Some((schemas, kind)) = &mut scan_schema.key_schemas {
-            *kind = widened_type(kind, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
+        if let Some(KeySchemas { schemas, column_type }) = &mut scan_schema.key_schemas {
+            *column_type =
+                widened_type(column_type, field_of(&DataType::Struct(self.collected_fields(schemas)), KEY), false);
         }
 
         self.schema = scan_schema.schema();

@@ -65,6 +65,13 @@ pub(super) struct ObjectStoreCursor {
     last_verified: Option<VerifiedBatch>,
 }
 
+/// The batches of a part that are within the scan's range.
+struct SelectedBatches {
+    batches: Bytes,
+    /// The offset after the batches.
+    end_offset: Offset,
+}
+
 impl ObjectStoreCursor {
     pub(super) fn new(
         source: ObjectStoreSource,
@@ -149,14 +156,13 @@ impl ObjectStoreCursor {
         }
 
         // Only the batch that spans two parts is copied.
-        let (batch, others) = complete_batch(&self.partial_batch, bytes);
-        self.unread_part = (!others.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: others });
+        let CompletedBatch { batch, rest } = complete_batch(&self.partial_batch, bytes);
+        self.unread_part = (!rest.is_empty()).then_some(RemoteSegmentRangeRead { segment, is_last, bytes: rest });
         Ok(Some(RemoteSegmentRangeRead { segment, is_last: is_last && self.unread_part.is_none(), bytes: batch }))
     }
 
-    /// Verifies the batches in `part`, and saves a trailing incomplete batch for the next part. Returns the batches
-    /// within the scan's range, and the offset after them.
-    fn verify_and_select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<(Bytes, Offset), CorruptSegment> {
+    /// Verifies the batches in `part`, and saves a trailing incomplete batch for the next part.
+    fn verify_and_select(&mut self, part: &RemoteSegmentRangeRead<Bytes>) -> Result<SelectedBatches, CorruptSegment> {
         let segment = self.segment(part.segment);
         let checked = self.last_verified.filter(|verified| verified.segment == part.segment);
         let mut next_offset = checked.map_or(segment.start, |verified| verified.next_offset);
@@ -200,7 +206,7 @@ impl ObjectStoreCursor {
 
         self.partial_batch = part.bytes.slice(position..);
         self.last_verified = Some(VerifiedBatch { segment: part.segment, next_offset });
-        Ok((part.bytes.slice(selected_bytes), selected_end_offset))
+        Ok(SelectedBatches { batches: part.bytes.slice(selected_bytes), end_offset: selected_end_offset })
     }
 
     /// Returns the producer ID and first offset of each aborted transaction that overlaps `start..end`.
@@ -214,12 +220,19 @@ impl ObjectStoreCursor {
     }
 }
 
-/// Completes the `partial` batch with bytes from `part`. Returns the batch and the rest of `part`.
-fn complete_batch(partial: &Bytes, mut part: Bytes) -> (Bytes, Bytes) {
+/// A batch that spans two parts.
+struct CompletedBatch {
+    batch: Bytes,
+    /// The bytes of the second part that follow the batch.
+    rest: Bytes,
+}
+
+/// Completes the `partial` batch with bytes from `part`.
+fn complete_batch(partial: &Bytes, mut part: Bytes) -> CompletedBatch {
     let length = partial.iter().chain(&part).skip(8).take(4).fold(0, |length, byte| length << 8 | usize::from(*byte));
     let missing = (LOG_OVERHEAD + length).saturating_sub(partial.len()).min(part.len());
     let end = part.split_to(missing);
-    ([&partial[..], &end].concat().into(), part)
+    CompletedBatch { batch: [&partial[..], &end].concat().into(), rest: part }
 }
 
 impl PartitionCursor for ObjectStoreCursor {
@@ -227,7 +240,7 @@ impl PartitionCursor for ObjectStoreCursor {
         while self.range.start < self.range.end
             && let Some(part) = self.next_part()?
         {
-            let (batches, end) = self
+            let SelectedBatches { batches, end_offset: end } = self
                 .verify_and_select(&part)
                 .map_err(|error| self.source.scan_error(self.range.partition, &error.into()))?;
             if !batches.is_empty() {

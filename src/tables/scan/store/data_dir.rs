@@ -23,8 +23,8 @@ use tokio::runtime::Handle;
 
 use super::ObjectStoreSource;
 use super::tiered::{RemoteOnlyLogRange, TieredLogScanSource};
-use crate::LocalLogSource;
 use crate::source::SharedScanSource;
+use crate::{LocalLogSource, OpenedLocalLog};
 
 const CONCURRENT_STATES: usize = 16;
 const MAX_CHECKPOINT_BYTES: usize = 256 << 20;
@@ -59,7 +59,9 @@ impl DataDirTopicSource {
     ) -> Result<Option<DataDirTopicSource>, StorageError> {
         let logs = dir.open_topic(topic)?;
         let gaps = gaps(dir, topic, &logs)?;
-        let Some((local, damage)) = LocalLogSource::from_logs(topic, logs) else { return Ok(None) };
+        let Some(OpenedLocalLog { source: local, warnings: damage }) = LocalLogSource::from_logs(topic, logs) else {
+            return Ok(None);
+        };
         let remote = remote_parts(dir, &gaps, options, runtime).map_err(StorageError::io("reading", dir.root()))?;
 
         let mut omissions = unreachable_records(dir, &gaps, &remote)?;

@@ -28,7 +28,7 @@ fn resolve(request: ColumnRequest, values: &[&str]) -> Result<ResolvedColumns, S
 fn auto_chooses_the_format_that_all_values_have() {
     for (values, expected) in [(["{\"a\":1}", "{}"], "json"), (["{}", "text"], "text"), (["text", "\0"], "binary")] {
         let resolved = resolve(request(ReadFormat::Auto, &["value"]), &values).unwrap();
-        assert_eq!(resolved.scan.scan_schema().formats().1, expected);
+        assert_eq!(resolved.scan.scan_schema().formats().value, expected);
     }
 }
 
