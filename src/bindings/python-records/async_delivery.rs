@@ -5,8 +5,8 @@
 //! only tasks). Unlike asyncio's own future, it is a single small object that the garbage collector does not track, and
 //! it does not allocate an event loop handle per callback.
 //!
-//! Deliveries that belong to the same batch and event loop share a [`Group`]. When the batch completes, the group is
-//! passed to the event loop, which settles all of the group's deliveries in one call.
+//! Deliveries that belong to the same batch and event loop share a [`DeliveryGroup`]. When the batch completes, the
+//! group is passed to the event loop, which settles all of the group's deliveries in one call.
 
 use std::sync::{Arc, OnceLock};
 
@@ -17,7 +17,7 @@ use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyDict, PyString};
 use strandline_client as client;
 use strandline_client::producer::record_queue::RecordAcceptedCallback;
-use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture as Sent};
+use strandline_client::producer::{DeliveredRecord, RecordDeliveryFuture};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::{PendingFutures, SettleFuture, running_loop};
 use strandline_python_runtime::convert::untracked;
@@ -49,23 +49,37 @@ use crate::delivery::{Delivery, Progress, RecordMetadata, outcome, outcome_objec
 pub struct AsyncDelivery {
     event_loop: Py<PyAny>,
     /// Unset while the record is waiting in its topic's queue.
-    sent: ProcessLocal<OnceLock<Sent>>,
+    sent: ProcessLocal<OnceLock<RecordDeliveryFuture>>,
     state: Mutex<DeliveryState>,
 }
 
 #[derive(Default)]
 struct DeliveryState {
-    blocking: bool,
-    cancelled: Option<Option<Py<PyAny>>>,
-    /// Whether this delivery has joined a [`Group`], which will settle it.
+    /// asyncio's `_asyncio_future_blocking` flag.
+    is_blocking: bool,
+    cancellation: Option<Cancellation>,
+    /// Whether this delivery has joined a [`DeliveryGroup`], which will settle it.
     has_joined_group: bool,
     callbacks: Vec<Callback>,
     /// The exception raised while encoding the record in the background, if any.
     encoding_error: Option<Py<PyAny>>,
 }
 
+impl DeliveryState {
+    /// Marks the delivery as a member of a group. Returns `true` if it was not one yet, in which case the caller must
+    /// call [`join_group`].
+    fn claim_group_join(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_joined_group, true)
+    }
+}
+
+struct Cancellation {
+    /// The message for the `CancelledError`.
+    message: Option<Py<PyAny>>,
+}
+
 struct Callback {
-    call: Py<PyAny>,
+    function: Py<PyAny>,
     /// The `contextvars` context to run in, or `None` if the callback does not need one.
     context: Option<Py<PyAny>>,
 }
@@ -74,34 +88,34 @@ impl Callback {
     /// Creates a callback that runs in `context`, or by default in a copy of the current context. asyncio's own
     /// callbacks (from `gather` and `shield`) do not use the context, so they skip the copy, which would dominate the
     /// cost of a delivery.
-    fn new(call: Py<PyAny>, context: Option<Py<PyAny>>, py: Python<'_>) -> PyResult<Callback> {
+    fn new(function: Py<PyAny>, context: Option<Py<PyAny>>, py: Python<'_>) -> PyResult<Callback> {
         let context = match context {
-            None if is_asyncio(call.bind(py))? => None,
+            None if is_asyncio_callback(function.bind(py))? => None,
             None => Some(copy_context(py)?),
             context => context,
         };
-        Ok(Callback { call, context })
+        Ok(Callback { function, context })
     }
 
     fn run(&self, delivery: &Bound<'_, AsyncDelivery>) -> PyResult<Py<PyAny>> {
         let py = delivery.py();
         match &self.context {
-            None => self.call.call1(py, (delivery,)),
-            Some(context) => context.call_method1(py, intern!(py, "run"), (&self.call, delivery)),
+            None => self.function.call1(py, (delivery,)),
+            Some(context) => context.call_method1(py, intern!(py, "run"), (&self.function, delivery)),
         }
     }
 }
 
 /// Returns whether a function belongs to `asyncio.tasks`.
-fn is_asyncio(call: &Bound<'_, PyAny>) -> PyResult<bool> {
-    let module = call.getattr_opt(intern!(call.py(), "__module__"))?;
+fn is_asyncio_callback(function: &Bound<'_, PyAny>) -> PyResult<bool> {
+    let module = function.getattr_opt(intern!(function.py(), "__module__"))?;
     Ok(module.is_some_and(|module| module.cast::<PyString>().is_ok_and(|name| name == "asyncio.tasks")))
 }
 
 impl AsyncDelivery {
     /// Creates the delivery of a record. `sent` is `None` while the record is waiting in its topic's queue.
     #[inline]
-    pub fn new(event_loop: Py<PyAny>, sent: Option<Sent>) -> AsyncDelivery {
+    pub fn new(event_loop: Py<PyAny>, sent: Option<RecordDeliveryFuture>) -> AsyncDelivery {
         let sent = sent.map_or_else(OnceLock::new, OnceLock::from);
         AsyncDelivery { event_loop, sent: ProcessLocal::new("delivery", sent), state: Mutex::default() }
     }
@@ -112,10 +126,12 @@ impl AsyncDelivery {
             let Ok(sent) = async_delivery.get().sent.get() else { return };
             // This cannot fail: only the topic's queue sets the value, and only once.
             let _ = sent.set(delivery);
+
+            // A queued record cannot join a group, so callbacks that were added in the meantime still need one.
             let mut state = async_delivery.get().state.lock();
-            if !state.callbacks.is_empty() && !std::mem::replace(&mut state.has_joined_group, true) {
+            if !state.callbacks.is_empty() && state.claim_group_join() {
                 drop(state);
-                join(async_delivery);
+                join_group(async_delivery);
             }
         })
     }
@@ -135,7 +151,7 @@ impl AsyncDelivery {
     /// Returns the record's result, or `None` if it is still pending.
     #[inline]
     fn outcome_if_done(&self) -> PyResult<Option<client::Result<DeliveredRecord>>> {
-        Ok(self.sent.get()?.get().and_then(Sent::result))
+        Ok(self.sent.get()?.get().and_then(RecordDeliveryFuture::result))
     }
 
     /// Like `outcome_if_done`, but raises `CancelledError` if the delivery was cancelled.
@@ -160,7 +176,7 @@ impl AsyncDelivery {
         let keywords = PyDict::new(py);
         keywords.set_item(intern!(py, "context"), &callback.context)?;
         let event_loop = slf.get().event_loop.bind(py);
-        event_loop.call_method(intern!(py, "call_soon"), (callback.call.bind(py), slf), Some(&keywords)).map(drop)
+        event_loop.call_method(intern!(py, "call_soon"), (callback.function.bind(py), slf), Some(&keywords)).map(drop)
     }
 
     /// Removes and returns the callbacks, so that no group runs them. The caller calls or drops them outside the lock,
@@ -177,9 +193,9 @@ impl AsyncDelivery {
         let this = slf.get();
 
         // Reading the result here would mark an error as observed, even if the wait was cancelled.
-        if !this.sent.get()?.get().is_some_and(Sent::is_done) {
+        if !this.sent.get()?.get().is_some_and(RecordDeliveryFuture::is_done) {
             // The delivery joined while its batch was being split, and the new batch with its record is still pending.
-            join(slf.clone().unbind());
+            join_group(slf.clone().unbind());
             return Ok(());
         }
 
@@ -245,12 +261,13 @@ impl AsyncDelivery {
 
     /// Return whether the delivery has succeeded, failed or been cancelled.
     fn done(&self) -> PyResult<bool> {
-        Ok(self.state.lock().cancelled.is_some() || self.sent.get()?.get().is_some_and(Sent::is_done))
+        Ok(self.state.lock().cancellation.is_some()
+            || self.sent.get()?.get().is_some_and(RecordDeliveryFuture::is_done))
     }
 
     /// Return whether the delivery was cancelled.
     fn cancelled(&self) -> bool {
-        self.state.lock().cancelled.is_some()
+        self.state.lock().cancellation.is_some()
     }
 
     /// Stop waiting for this delivery. The record is still sent.
@@ -270,9 +287,10 @@ impl AsyncDelivery {
         if this.done()? {
             return Ok(false);
         }
+
         let callbacks = {
             let mut state = this.state.lock();
-            state.cancelled = Some(msg);
+            state.cancellation = Some(Cancellation { message: msg });
             std::mem::take(&mut state.callbacks)
         };
         callbacks.iter().try_for_each(|callback| AsyncDelivery::call_soon(slf, callback))?;
@@ -308,9 +326,9 @@ impl AsyncDelivery {
         // A queued record joins a group once it is added to a batch. Read `sent` again under the lock: the topic's
         // queue sets `sent` before it takes the lock, so at least one of the two sees the other's change.
         let is_sent = is_sent || this.sent.get()?.get().is_some();
-        if is_sent && !std::mem::replace(&mut state.has_joined_group, true) {
+        if is_sent && state.claim_group_join() {
             drop(state);
-            join(slf.clone().unbind());
+            join_group(slf.clone().unbind());
         }
         Ok(())
     }
@@ -331,13 +349,14 @@ impl AsyncDelivery {
         // Comparing callbacks may run Python code, so do it outside the lock.
         let callbacks = std::mem::take(&mut self.state.lock().callbacks);
         let mut kept = Vec::with_capacity(callbacks.len());
-        let before = callbacks.len();
+        let count_before = callbacks.len();
         for callback in callbacks {
-            if !callback.call.bind(py).eq(r#fn)? {
+            if !callback.function.bind(py).eq(r#fn)? {
                 kept.push(callback);
             }
         }
-        let removed = before - kept.len();
+        let removed = count_before - kept.len();
+
         // Insert at the front, ahead of any callbacks that were added in the meantime.
         self.state.lock().callbacks.splice(..0, kept);
         Ok(removed)
@@ -345,7 +364,7 @@ impl AsyncDelivery {
 
     // As `Delivery._peek`. It ignores cancellation.
     fn _peek(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
-        let Some(result) = self.sent.get()?.get().and_then(Sent::peek) else { return Ok(None) };
+        let Some(result) = self.sent.get()?.get().and_then(RecordDeliveryFuture::peek) else { return Ok(None) };
         let result = result.map(RecordMetadata::from).map_err(|error| self.failure(py, error));
         outcome_object(py, result).map(Some)
     }
@@ -369,17 +388,17 @@ impl AsyncDelivery {
     #[getter(_cancel_message)]
     fn cancel_message(&self, py: Python<'_>) -> Option<Py<PyAny>> {
         let state = self.state.lock();
-        state.cancelled.as_ref().and_then(|message| message.as_ref().map(|message| message.clone_ref(py)))
+        state.cancellation.as_ref()?.message.as_ref().map(|message| message.clone_ref(py))
     }
 
     #[getter(_asyncio_future_blocking)]
     fn blocking(&self) -> bool {
-        self.state.lock().blocking
+        self.state.lock().is_blocking
     }
 
     #[setter(_asyncio_future_blocking)]
     fn set_blocking(&self, blocking: bool) {
-        self.state.lock().blocking = blocking;
+        self.state.lock().is_blocking = blocking;
     }
 
     fn __await__(slf: Py<Self>) -> Py<Self> {
@@ -397,7 +416,7 @@ impl AsyncDelivery {
             Some(result) => Err(pyo3::exceptions::PyStopIteration::new_err((untracked(py, outcome(result)?)?,))),
             None => {
                 this.skip_default_linger()?;
-                this.state.lock().blocking = true;
+                this.state.lock().is_blocking = true;
                 Ok(slf)
             }
         }
@@ -453,61 +472,62 @@ impl AsyncDelivery {
 }
 
 /// Deliveries of one batch that are awaited in one event loop.
-struct Group {
+struct DeliveryGroup {
     first: Py<AsyncDelivery>,
     others: Mutex<Vec<Py<AsyncDelivery>>>,
-    groups: &'static Groups,
+    recent_groups: &'static RecentGroups,
 }
 
 /// The most recently joined groups: the next delivery usually belongs to one of them.
 #[derive(Default)]
-struct Groups(Mutex<Vec<Arc<Group>>>);
+struct RecentGroups(Mutex<Vec<Arc<DeliveryGroup>>>);
 
-const GROUPS_LIMIT: usize = 16;
+const MAX_RECENT_GROUPS: usize = 16;
 
 /// Adds a sent delivery to a group, which settles it when its batch completes. The topic's queue also calls this, so it
 /// must work on runtime threads without the GIL. Does nothing during interpreter shutdown.
-fn join(delivery: Py<AsyncDelivery>) {
-    let (Ok(pending_futures), Ok(groups)) = (runtime::local::<PendingFutures>(), runtime::local::<Groups>()) else {
+fn join_group(delivery: Py<AsyncDelivery>) {
+    let (Ok(pending_futures), Ok(recent_groups)) =
+        (runtime::local::<PendingFutures>(), runtime::local::<RecentGroups>())
+    else {
         return;
     };
     let Ok(sent) = delivery.get().sent.get() else { return };
     let Some(sent) = sent.get() else { return };
     let sent = sent.clone();
 
-    let mut recent_groups = groups.0.lock();
-    let is_match = |group: &&Arc<Group>| {
+    let mut recent = recent_groups.0.lock();
+    let is_match = |group: &&Arc<DeliveryGroup>| {
         let first = group.first.get();
-        let is_same_batch = |first: &Sent| first.same_batch(&sent);
+        let is_same_batch = |first: &RecordDeliveryFuture| first.same_batch(&sent);
         first.event_loop.is(&delivery.get().event_loop) && first.sent.anywhere().get().is_some_and(is_same_batch)
     };
-    if let Some(group) = recent_groups.iter().rev().find(is_match) {
+    if let Some(group) = recent.iter().rev().find(is_match) {
         group.others.lock().push(delivery);
         return;
     }
 
-    let group = Arc::new(Group { first: delivery, others: Mutex::default(), groups });
-    let oldest = (recent_groups.len() >= GROUPS_LIMIT).then(|| recent_groups.remove(0));
-    recent_groups.push(group.clone());
-    drop(recent_groups);
+    let group = Arc::new(DeliveryGroup { first: delivery, others: Mutex::default(), recent_groups });
+    let oldest = if recent.len() >= MAX_RECENT_GROUPS { Some(recent.remove(0)) } else { None };
+    recent.push(group.clone());
+    drop(recent);
     // Dropping a group may run Python code, so do it outside the lock.
     drop(oldest);
 
     sent.on_batch_done(move || pending_futures.ready(group));
 }
 
-impl SettleFuture for Group {
+impl SettleFuture for DeliveryGroup {
     fn event_loop(&self) -> &Py<PyAny> {
         &self.first.get().event_loop
     }
 
     fn handed_over(&self) {
-        let mut removed = None;
-        let mut recent = self.groups.0.lock();
-        if let Some(index) = recent.iter().position(|known| std::ptr::eq(&**known, self)) {
-            removed = Some(recent.remove(index));
-        }
+        let mut recent = self.recent_groups.0.lock();
+        let index = recent.iter().position(|known| std::ptr::eq(&**known, self));
+        let removed = index.map(|index| recent.remove(index));
         drop(recent);
+        // Dropping a group may run Python code, so do it outside the lock.
         drop(removed);
     }
 
@@ -520,6 +540,7 @@ impl SettleFuture for Group {
     }
 
     fn settle(&self, py: Python<'_>) -> PyResult<()> {
+        // Settle every delivery even if one fails, and report the first error.
         let mut result = AsyncDelivery::settle(self.first.bind(py));
         let others = std::mem::take(&mut *self.others.lock());
         for delivery in others {
@@ -539,8 +560,8 @@ impl Delivery {
             }
             Progress::Known(known) => {
                 let future = event_loop.call_method0("create_future")?;
-                let failed = !known.bind(py).is_instance_of::<RecordMetadata>();
-                future.call_method1(if failed { "set_exception" } else { "set_result" }, (known,))?;
+                let has_failed = !known.bind(py).is_instance_of::<RecordMetadata>();
+                future.call_method1(if has_failed { "set_exception" } else { "set_result" }, (known,))?;
                 future.call_method0("__await__")
             }
         }

@@ -109,13 +109,20 @@ struct Entry {
     declared: Arc<DeclaredSchema>,
 }
 
+/// Identifies the subject of a topic's keys or values.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SubjectKey {
+    topic: String,
+    is_key: bool,
+}
+
 /// A producer's schema cache.
 #[derive(Default)]
 pub(crate) struct Schemas {
     /// A `BTreeMap`, because every record looks up its topic, and comparing a few names is cheaper than hashing one.
     by_topic: Mutex<BTreeMap<String, Vec<Entry>>>,
-    /// The format of each subject that was looked up in the registry, keyed by `(topic, is_key)`.
-    formats: Mutex<BTreeMap<(String, bool), Option<&'static str>>>,
+    /// The format of each subject that was looked up in the registry.
+    formats: Mutex<BTreeMap<SubjectKey, Option<&'static str>>>,
 }
 
 impl Schemas {
@@ -147,7 +154,7 @@ impl Schemas {
         is_key: bool,
     ) -> PyResult<Option<&'static str>> {
         let Some(registry) = cluster.registry() else { return Ok(None) };
-        let subject = (topic.to_owned(), is_key);
+        let subject = SubjectKey { topic: topic.to_owned(), is_key };
         if let Some(format) = self.formats.lock().get(&subject) {
             return Ok(*format);
         }
@@ -218,8 +225,8 @@ impl Schemas {
         if known.is_none() {
             encoding.language()?;
             if let Some(schema) = encoding.schema {
-                let has_format =
-                    encoding.format.is_some() || self.formats.lock().contains_key(&(topic.to_owned(), encoding.is_key));
+                let subject = || SubjectKey { topic: topic.to_owned(), is_key: encoding.is_key };
+                let has_format = encoding.format.is_some() || self.formats.lock().contains_key(&subject());
                 // Only the registry knows the subject's format, but an object that matches no format can be rejected
                 // now.
                 if !has_format {

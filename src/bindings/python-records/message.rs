@@ -111,6 +111,14 @@ pub struct Message {
     is_received: AtomicBool,
 }
 
+/// Identifies a record in its cluster.
+#[derive(PartialEq, Eq, Hash)]
+struct RecordId<'a> {
+    topic: &'a str,
+    partition: i32,
+    offset: Offset,
+}
+
 impl Message {
     /// Copies a record. Runs no Python code, so the caller may hold a lock.
     #[inline]
@@ -156,8 +164,12 @@ impl Message {
         (self.origin.partition().clone(), self.origin.commit_of(self.offset + 1))
     }
 
-    fn parts(&self) -> (&str, i32, Offset) {
-        (&self.origin.partition.topic, self.origin.partition.partition, self.offset)
+    fn record_id(&self) -> RecordId<'_> {
+        RecordId {
+            topic: &self.origin.partition.topic,
+            partition: self.origin.partition.partition,
+            offset: self.offset,
+        }
     }
 
     pub(crate) fn topic_partition(&self) -> &TopicPartition {
@@ -216,7 +228,7 @@ impl Message {
     }
 
     fn decode_error(&self, part: &str, reason: &str) -> PyErr {
-        let (topic, partition, offset) = self.parts();
+        let RecordId { topic, partition, offset } = self.record_id();
         PyValueError::new_err(format!(
             "the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}"
         ))
@@ -287,7 +299,7 @@ impl Message {
     fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyTuple>> {
         let py = slf.py();
         let this = slf.get();
-        let (topic, partition, offset) = this.parts();
+        let RecordId { topic, partition, offset } = this.record_id();
         let fields = (
             topic,
             partition,
@@ -389,7 +401,7 @@ impl Message {
         // accepts UTF-16, a byte order mark, unpaired surrogates and deeper nesting.
         let data = PyBytes::new(py, data);
         py.import("json")?.call_method1("loads", (&data,)).map_err(|cause| {
-            let (topic, partition, offset) = self.parts();
+            let RecordId { topic, partition, offset } = self.record_id();
             // A leading zero is the schema registry's magic byte.
             let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };
             PyValueError::new_err(format!(
@@ -541,7 +553,7 @@ impl Message {
     }
 
     pub(crate) fn __repr__(&self, py: Python<'_>) -> String {
-        let (topic, partition, offset) = self.parts();
+        let RecordId { topic, partition, offset } = self.record_id();
         let headers = match self.headers.iter().len() {
             0 => String::new(),
             count => format!(", headers={count}"),
@@ -560,7 +572,7 @@ impl Message {
     }
 
     fn __eq__(&self, py: Python<'_>, other: &Message) -> bool {
-        self.parts() == other.parts()
+        self.record_id() == other.record_id()
             && self.timestamp == other.timestamp
             && self.key_bytes(py) == other.key_bytes(py)
             && self.value_bytes(py) == other.value_bytes(py)
@@ -568,7 +580,7 @@ impl Message {
 
     fn __hash__(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
-        self.parts().hash(&mut hasher);
+        self.record_id().hash(&mut hasher);
         hasher.finish()
     }
 }

@@ -106,12 +106,19 @@ enum Rows {
     Objects(Py<PyAny>, TableSpec, SchemaType),
 }
 
+/// The encoded values of rows that were given as objects.
+struct ObjectValues {
+    encoded: EncodedValues,
+    /// Whether the values include the timestamp column as a field.
+    has_timestamp: bool,
+}
+
 /// A table's Arrow batches, and the mapping of their columns to record fields.
 struct Read {
     batches: InputBatches,
     options: ArrowProduceOptions,
-    /// If the rows were objects: their encoded values, and whether the values include the timestamp column as a field.
-    values: Option<(EncodedValues, bool)>,
+    /// Set if the rows were objects.
+    values: Option<ObjectValues>,
 }
 
 impl Read {
@@ -311,8 +318,8 @@ impl Table {
         }
 
         let mut plan = ArrowProducePlan::declared(&columns, &options, declared.clone())?;
-        if let Some((values, has_timestamp)) = values {
-            plan = plan.with_values(values, has_timestamp);
+        if let Some(ObjectValues { encoded, has_timestamp }) = values {
+            plan = plan.with_values(encoded, has_timestamp);
         }
         for (schema, is_key) in declared.iter().zip([true, false]) {
             if let Some(schema) = schema
@@ -584,7 +591,7 @@ fn encode_object_rows(
     let is_in_value = |name: &String| {
         mapping.keeps_timestamp || mapping.value.names().contains(name) || retained_columns.contains(name)
     };
-    let encoded = Some((encoded, mapping.timestamp.as_ref().is_some_and(is_in_value)));
+    let encoded = Some(ObjectValues { encoded, has_timestamp: mapping.timestamp.as_ref().is_some_and(is_in_value) });
     if !other_field_columns.is_empty() {
         return Ok(Some(Read { values: encoded, ..Read::new(&other_cells, &other_fields_spec)? }));
     }

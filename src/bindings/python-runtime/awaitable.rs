@@ -158,7 +158,8 @@ impl<T: Send> Drop for Notifier<T> {
 impl<T: Send + 'static> RunningFuture<T> {
     /// Spawns `future` on behalf of this thread's event loop. Dropping the result aborts the future.
     pub fn start(py: Python<'_>, future: impl Future<Output = T> + Send + 'static) -> PyResult<RunningFuture<T>> {
-        RunningFuture::start_with(py, future, false)
+        let run_to_completion = false;
+        RunningFuture::start_with(py, future, run_to_completion)
     }
 
     /// Like [`RunningFuture::start`], but if `run_to_completion` is set, dropping the result does not abort the future.

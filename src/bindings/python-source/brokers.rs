@@ -34,6 +34,15 @@ pub struct TemporaryData {
     is_fork: bool,
 }
 
+/// Identifies a fault that was injected into a broker.
+#[derive(Debug, Clone, Copy)]
+pub struct InjectedFault {
+    /// The broker that has the fault.
+    pub broker_id: NodeId,
+    /// The fault's ID on that broker.
+    pub fault_id: u64,
+}
+
 /// The brokers of a cluster on this machine.
 pub struct LocalBrokers {
     /// The running brokers.
@@ -45,8 +54,8 @@ pub struct LocalBrokers {
     /// The certificates and users of the cluster.
     pub access: ClusterAccess,
     pub(crate) time: ClusterTime,
-    /// The injected faults that reject requests, as pairs of a broker ID and a fault ID.
-    pub request_faults: Mutex<Vec<(NodeId, u64)>>,
+    /// The injected faults that reject requests.
+    pub request_faults: Mutex<Vec<InjectedFault>>,
     is_closed: AtomicBool,
 }
 

@@ -30,9 +30,17 @@ use crate::brokers::UncleanStopError;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A connection to the brokers of a shared directory.
+pub struct SharedConnection {
+    /// The brokers.
+    pub source: Arc<ClusterSource>,
+    /// Whether connecting started the brokers.
+    pub has_started_brokers: bool,
+}
+
 impl ClusterSource {
-    /// Connects to the brokers of a directory, or starts them. Also returns whether it started them.
-    pub fn open_shared(py: Python<'_>, path: &Path) -> PyResult<(Arc<ClusterSource>, bool)> {
+    /// Connects to the brokers of a directory, or starts them.
+    pub fn open_shared(py: Python<'_>, path: &Path) -> PyResult<SharedConnection> {
         log::show(py)?;
         runtime::raise_open_files_limit();
         let dir = runtime::outside(py, || SharedDir::create(path))
@@ -53,7 +61,7 @@ impl ClusterSource {
         config.push(lease.pickle()?);
         let bootstrap = brokers.as_ref().map(|brokers| brokers.local.bootstrap_servers()).unwrap_or_default();
         let source = ClusterSource::with_lease(py, bootstrap, config, brokers, None, Some(lease))?;
-        Ok((source, matches!(lookup, BrokerLookup::Started(..))))
+        Ok(SharedConnection { source, has_started_brokers: matches!(lookup, BrokerLookup::Started(..)) })
     }
 
     /// Returns whether this is a client of `open_cluster`.

@@ -118,7 +118,8 @@ impl Cluster {
                 Action::Balance(balance) => balance.act(&admin, &mut output, self.json).await?,
                 Action::Drain(drain) => drain.act(&admin, &mut output, self.json).await?,
                 Action::Uncordon { id } => {
-                    admin.set_cordoned(*id, false).await?;
+                    let is_cordoned = false;
+                    admin.set_cordoned(*id, is_cordoned).await?;
                     writeln!(output, "Broker {id} is uncordoned: new replicas can be assigned to it.")?;
                 }
                 Action::Unregister { id } => {
@@ -223,7 +224,8 @@ impl Status {
         let moving: HashMap<&TopicPartition, &Reassignment> =
             moving.iter().flatten().map(|reassignment| (&reassignment.partition, reassignment)).collect();
 
-        let (min_isr_by_topic, denial) = min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
+        let MinIsrs { by_topic: min_isr_by_topic, denial } =
+            min_isrs(admin, topics.iter().map(|topic| &**topic)).await?;
         let has_all_min_isrs = denial.is_none();
         omissions.extend(denial);
 
@@ -492,11 +494,17 @@ pub(super) fn write_table(output: &mut Output, columns: &[&str], rows: Vec<Vec<V
     table.write_text(output)
 }
 
-/// Returns `min.insync.replicas` for each replicated topic, and the first authorization or unsupported-request error.
+/// The `min.insync.replicas` of the replicated topics.
+struct MinIsrs {
+    by_topic: BTreeMap<String, usize>,
+    /// The first authorization or unsupported-request error.
+    denial: Option<ClientError>,
+}
+
 async fn min_isrs<'a>(
     admin: &Admin,
     topics: impl Iterator<Item = &'a CachedTopicMetadata>,
-) -> Result<(BTreeMap<String, usize>, Option<ClientError>), Failure> {
+) -> Result<MinIsrs, Failure> {
     // An unreplicated topic has no followers that could fall out of sync.
     let replicated = topics.filter(|topic| topic.partitions.iter().any(|partition| partition.replicas.len() > 1));
     let resources: Vec<ConfigResource> =
@@ -515,5 +523,5 @@ async fn min_isrs<'a>(
             min_isr_by_topic.insert(name, min);
         }
     }
-    Ok((min_isr_by_topic, denials.into_iter().next()))
+    Ok(MinIsrs { by_topic: min_isr_by_topic, denial: denials.into_iter().next() })
 }

@@ -126,13 +126,21 @@ impl Reset {
     }
 }
 
+/// The value of a `--topic` argument.
+#[derive(Debug, PartialEq, Eq)]
+struct TopicSelection<'a> {
+    name: &'a str,
+    /// `None` selects all partitions.
+    partitions: Option<Vec<i32>>,
+}
+
 /// Parses `flights:0,2` into a topic and an optional list of partitions.
-fn topic_and_partitions(text: &str) -> Result<(&str, Option<Vec<i32>>), String> {
-    let Some((topic, list)) = text.split_once(':') else { return Ok((text, None)) };
+fn topic_and_partitions(text: &str) -> Result<TopicSelection<'_>, String> {
+    let Some((topic, list)) = text.split_once(':') else { return Ok(TopicSelection { name: text, partitions: None }) };
     let partitions: Option<Vec<i32>> =
         list.split(',').map(|index| index.parse().ok().filter(|index| *index >= 0)).collect();
     match partitions {
-        Some(partitions) => Ok((topic, Some(partitions))),
+        Some(partitions) => Ok(TopicSelection { name: topic, partitions: Some(partitions) }),
         None => Err(format!("--topic {text:?}: it must be TOPIC, or TOPIC:0,2")),
     }
 }
@@ -376,11 +384,11 @@ async fn described(admin: &Admin, id: &str) -> Result<GroupDescription, Failure>
 /// Returns the partitions that `--topic` selects.
 async fn selected_partitions(admin: &Admin, topics: &[String]) -> Result<Vec<TopicPartition>, Failure> {
     let parsed: Vec<_> = topics.iter().map(|text| topic_and_partitions(text)).collect::<Result<_, _>>()?;
-    let names: Vec<Arc<str>> = parsed.iter().map(|(name, _)| Arc::from(*name)).collect();
+    let names: Vec<Arc<str>> = parsed.iter().map(|topic| Arc::from(topic.name)).collect();
     let view = admin.network().refresh(MetadataRequestScope::Topics(&names)).await?;
 
     let mut partitions = Vec::new();
-    for (name, chosen) in parsed {
+    for TopicSelection { name, partitions: chosen } in parsed {
         if let Some(code) = view.errors.get(name) {
             return Err(Failure::Message(format!("topic {name}: {code}")));
         }
@@ -413,8 +421,8 @@ mod tests {
 
     #[test]
     fn a_topic_argument_may_list_partitions() {
-        assert_eq!(topic_and_partitions("t"), Ok(("t", None)));
-        assert_eq!(topic_and_partitions("t:0,2"), Ok(("t", Some(vec![0, 2]))));
+        assert_eq!(topic_and_partitions("t"), Ok(TopicSelection { name: "t", partitions: None }));
+        assert_eq!(topic_and_partitions("t:0,2"), Ok(TopicSelection { name: "t", partitions: Some(vec![0, 2]) }));
         assert!(topic_and_partitions("t:").is_err() && topic_and_partitions("t:-1").is_err());
     }
 

@@ -161,7 +161,8 @@ impl Load {
             }
             Format::Jsonl => {
                 let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
-                let rows = count_rows(lines::records(Box::new(source), None, false));
+                let drops_key = false;
+                let rows = count_rows(lines::records(Box::new(source), None, drops_key));
                 let rows = rows.map_err(|error| file_error(arrow_error_message(&error)))?;
                 self.send_text(&mut file, None, rows as u64, declared, status)
             }

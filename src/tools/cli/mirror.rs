@@ -16,7 +16,7 @@ use strandline_common::ids::Offset;
 use strandline_config::ConfigScope;
 use strandline_metrics::table::MetricType;
 use strandline_metrics::text::write_metric;
-use strandline_mirror::{MirrorError, MirrorSummary, Options, Run, Start, Status, failover};
+use strandline_mirror::{MirrorError, MirrorSummary, Options, Run, Start, Status, TopicStatus, failover};
 use strandline_network::NetworkClient;
 use strandline_scan::scan::ScanBound;
 
@@ -193,7 +193,7 @@ async fn copy(
         tokio::spawn(strandline_console::http::serve(listener, connector.clock.clone(), page, std::future::pending()));
     }
 
-    let copied = run.status().topics.values().filter(|(state, _)| state.is_copied()).count();
+    let copied = run.status().topics.values().filter(|topic| topic.state.is_copied()).count();
     eprintln!("strandline: mirroring {}", counted(copied as u64, "topic", "topics"));
     run.run(is_once).await.map_err(to_failure)?;
     eprintln!("strandline: copied {}", counted(run.status().copied_records, "record", "records"));
@@ -212,7 +212,7 @@ fn prometheus_metrics(run: &Run) -> String {
     write_metric(&mut page, name, MetricType::Gauge, "Time of the last complete round.", last_round);
 
     let mut lags = Vec::new();
-    for (topic, (state, lag)) in &status.topics {
+    for (topic, TopicStatus { state, lag }) in &status.topics {
         lags.push((vec![("topic", &**topic), ("state", state.name())], *lag as f64));
     }
     write_metric(&mut page, "strandline_mirror_lag", MetricType::Gauge, "Offsets not copied yet.", lags);
@@ -224,7 +224,7 @@ fn show(status: &Status, json: bool) -> Result<(), Failure> {
     let columns = ["topic", "state", "lag", "failover"];
     let mut table = Table::new(if has_failovers { &columns } else { &columns[..3] });
 
-    for (topic, (state, lag)) in &status.topics {
+    for (topic, TopicStatus { state, lag }) in &status.topics {
         let mut row = vec![json!(topic), json!(state.name()), json!(state.is_copied().then_some(lag))];
         if has_failovers {
             let ends = status.failovers.get(topic);
@@ -247,7 +247,7 @@ fn as_start(offsets: &[Offset]) -> String {
 /// Formats the number of topics in each state, for the summary line.
 fn format_state_counts(status: &Status) -> String {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    for (state, _) in status.topics.values() {
+    for TopicStatus { state, .. } in status.topics.values() {
         *counts.entry(state.name()).or_default() += 1;
     }
     let each: Vec<String> =

@@ -10,7 +10,7 @@ use serde_json::Value;
 /// Appends the range index as the last column, if the index is named. `rows` is the total row count.
 pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Box<dyn RecordBatchReader> {
     let stored = batches.schema();
-    let Some((name, mut next, step)) = named_range(&stored, rows) else { return batches };
+    let Some(RangeIndex { name, start: mut next, step }) = named_range(&stored, rows) else { return batches };
 
     let index = Arc::new(Field::new(name, DataType::Int64, false));
     let schema = Arc::new(Schema::new([&stored.fields()[..], &[index]].concat()));
@@ -29,9 +29,16 @@ pub(super) fn with_index(batches: Box<dyn RecordBatchReader>, rows: usize) -> Bo
     Box::new(RecordBatchIterator::new(batches, schema))
 }
 
-/// Returns the index's name, start and step. Like pandas, this ignores a range whose length differs from the table's,
-/// because the metadata goes stale when a table is filtered.
-fn named_range(schema: &Schema, rows: usize) -> Option<(String, i64, i64)> {
+/// A pandas `RangeIndex` that has a name.
+struct RangeIndex {
+    name: String,
+    start: i64,
+    step: i64,
+}
+
+/// Returns the index if it is named. Like pandas, this ignores a range whose length differs from the table's, because
+/// the metadata goes stale when a table is filtered.
+fn named_range(schema: &Schema, rows: usize) -> Option<RangeIndex> {
     let metadata: Value = serde_json::from_str(schema.metadata().get("pandas")?).ok()?;
     let range = &metadata["index_columns"][0];
     let name = range["name"].as_str().filter(|name| schema.column_with_name(name).is_none())?;
@@ -39,5 +46,5 @@ fn named_range(schema: &Schema, rows: usize) -> Option<(String, i64, i64)> {
     let stop = range["stop"].as_i64()?;
     let step = range["step"].as_i64()?;
     let fits = step != 0 && stop.abs_diff(start).div_ceil(step.unsigned_abs()) == rows as u64;
-    fits.then(|| (name.to_owned(), start, step))
+    fits.then(|| RangeIndex { name: name.to_owned(), start, step })
 }

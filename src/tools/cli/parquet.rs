@@ -203,7 +203,8 @@ fn timestamp([low, high, day]: &[[u8; 4]; 3]) -> Result<String, ArrowError> {
     let mut json = Vec::new();
     let parts =
         ((day - JULIAN_1970) * 86_400 + nanos.div_euclid(1_000_000_000), nanos.rem_euclid(1_000_000_000) as u32);
-    time::moment(parts, false, Style::Value, &mut json)
+    let is_utc = false;
+    time::moment(parts, is_utc, Style::Value, &mut json)
         .and_then(|()| Some(raw::string(&json)?.into_owned()))
         .ok_or_else(|| {
             ArrowError::ParquetError(format!("a timestamp has the Julian day {day}, which is not a valid date"))

@@ -11,7 +11,9 @@ use strandline_common::ids::{NodeId, Timestamp};
 use strandline_log::fs::RealFs;
 use strandline_scan::scan::ScanBound;
 use strandline_security::Secret;
-use strandline_snapshot::{Manifest, RestoreOptions, RestoreResult, Workspace, check_references, is_archive, unpack};
+use strandline_snapshot::{
+    Manifest, RestoreOptions, RestoreResult, SnapshotSize, Workspace, check_references, is_archive, unpack,
+};
 use strandline_store::Store;
 use strandline_tiered::RemoteSegmentStore;
 
@@ -204,7 +206,7 @@ impl Verify {
             (Some(_), false) => "is complete together with the store",
         };
 
-        let (files, bytes) = manifest.size();
+        let SnapshotSize { files, bytes } = manifest.size();
         let partitions = manifest.partitions();
         let partitions = counted(partitions as u64, "partition", "partitions");
         let files = counted(files as u64, "file", "files");

@@ -51,7 +51,7 @@ impl Snapshot {
             )?;
 
             written.notes.iter().for_each(|note| eprintln!("strandline: {note}"));
-            let (_, bytes) = written.size();
+            let bytes = written.size().bytes;
             let partitions = written.partitions();
             let partitions = counted(partitions as u64, "partition", "partitions");
             eprintln!("strandline: wrote {partitions}, {bytes} bytes, to {}", self.path.display());

@@ -83,6 +83,13 @@ pub(super) fn duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_millis(millis as u64))
 }
 
+/// Whether the output includes each token's HMAC, which is its password.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum HmacDisplay {
+    Show,
+    Hide,
+}
+
 impl Tokens {
     pub(super) fn run(self) -> Result<(), Failure> {
         let values = self.connect.values(ConfigScope::Admin, &[])?;
@@ -93,32 +100,32 @@ impl Tokens {
         match &self.action {
             Action::Create { renewers, owner, max_lifetime } => {
                 let token = admin.create_delegation_token(owner.as_ref(), renewers, *max_lifetime).await?;
-                let has_hmac = true;
-                self.show(&[token], has_hmac, output)
+                self.show(&[token], HmacDisplay::Show, output)
             }
             Action::List { owners, hmac } => {
                 let owners = (!owners.is_empty()).then_some(owners.as_slice());
-                self.show(&admin.describe_delegation_tokens(owners).await?, *hmac, output)
+                let hmac_display = if *hmac { HmacDisplay::Show } else { HmacDisplay::Hide };
+                self.show(&admin.describe_delegation_tokens(owners).await?, hmac_display, output)
             }
             Action::Renew { id, period } => {
                 let token = find(admin, id).await?;
                 let expires_at = admin.renew_delegation_token(&token.hmac, *period).await?;
-                self.show(&[DelegationToken { expires_at, ..token }], false, output)
+                self.show(&[DelegationToken { expires_at, ..token }], HmacDisplay::Hide, output)
             }
             Action::Expire { id, after } => {
                 let token = find(admin, id).await?;
                 let expires_at = admin.expire_delegation_token(&token.hmac, *after).await?;
                 match after {
-                    Some(_) => self.show(&[DelegationToken { expires_at, ..token }], false, output),
+                    Some(_) => self.show(&[DelegationToken { expires_at, ..token }], HmacDisplay::Hide, output),
                     None => Ok(()),
                 }
             }
         }
     }
 
-    fn show(&self, tokens: &[DelegationToken], has_hmac: bool, output: &mut Output) -> Result<(), Failure> {
+    fn show(&self, tokens: &[DelegationToken], hmac_display: HmacDisplay, output: &mut Output) -> Result<(), Failure> {
         let columns = ["token_id", "owner", "requester", "renewers", "issued", "expires", "renewable_until", "hmac"];
-        let count = if has_hmac { columns.len() } else { columns.len() - 1 };
+        let count = if hmac_display == HmacDisplay::Show { columns.len() } else { columns.len() - 1 };
         let mut table = Table::new(&columns[..count]);
 
         for token in tokens {

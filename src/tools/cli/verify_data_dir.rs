@@ -87,7 +87,7 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
     let root = dir.root();
     let mut out = Output::stdout();
 
-    let (logs, mut problems) = open_logs(&dir)?;
+    let OpenedLogs { logs, mut problems } = open_logs(&dir)?;
     problems.extend(unfinished_repairs(dir.fs(), root)?);
     problems.extend(metadata_problem(&dir)?);
     for entry in dir.fs().list(root)? {
@@ -151,8 +151,13 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
 
 type Logs = Vec<(TopicPartition, ReadOnlyLog)>;
 
-/// Returns the logs, and a message for each one that is missing or cannot be opened.
-fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError> {
+struct OpenedLogs {
+    logs: Logs,
+    /// A message for each log that is missing, incomplete or cannot be opened.
+    problems: Vec<String>,
+}
+
+fn open_logs(dir: &ReadOnlyDataDir) -> Result<OpenedLogs, StorageError> {
     let mut logs = Vec::new();
     let mut problems = Vec::new();
     for id in dir.missing_partitions()? {
@@ -190,7 +195,7 @@ fn open_logs(dir: &ReadOnlyDataDir) -> Result<(Logs, Vec<String>), StorageError>
             ));
         }
     }
-    Ok((logs, problems))
+    Ok(OpenedLogs { logs, problems })
 }
 
 /// Returns the reason, if any, that a node could not load its metadata from this directory.

@@ -226,7 +226,8 @@ pub(super) async fn get(
     let behind = lag::behind(&console, lagging.collect()).await;
     for row in &mut rows {
         let is_done = row.lag == Some(0);
-        row.behind = if is_done { Some(0) } else { behind.get(&(row.topic.clone(), row.partition)).copied() };
+        row.behind =
+            if is_done { Some(0) } else { behind.get(&TopicPartition::new(&row.topic, row.partition)).copied() };
     }
 
     let pipeline = group_state(&console, &id).await;

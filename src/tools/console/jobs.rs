@@ -76,6 +76,7 @@ pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'stat
         return None;
     }
     let job = admin.list_jobs(Some(&[group.to_owned()]), OPTIONAL_TIMEOUT).await.ok()?.jobs.pop()?;
-    let is_own = console.with_timeout(admin.is_job_group(group, &job.report.kind, true)).await.ok()?;
+    let is_legacy = true;
+    let is_own = console.with_timeout(admin.is_job_group(group, &job.report.kind, is_legacy)).await.ok()?;
     is_own.then_some(if job.report.state.is_active() { "Running" } else { "Stopped" })
 }

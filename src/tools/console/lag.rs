@@ -65,7 +65,7 @@ impl Lags {
 pub(super) async fn behind(
     console: &Console,
     positions: Vec<(TopicPartition, Offset)>,
-) -> HashMap<(String, i32), Timestamp> {
+) -> HashMap<TopicPartition, Timestamp> {
     let queries: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
     let newest =
         console.admin().list_offsets_best_effort(&queries, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT).await;
@@ -92,7 +92,7 @@ pub(super) async fn behind(
 
         let FetchRange { partition: name, start, .. } = &ranges[index];
         if let Some(next) = chunk.ok().and_then(|chunk| timestamp(&chunk.batches, *start)) {
-            behind.insert((name.topic.clone(), name.partition), (newest[name].timestamp - next).max(0));
+            behind.insert(name.clone(), (newest[name].timestamp - next).max(0));
         }
     }
 }

@@ -58,11 +58,25 @@ pub(super) enum CopyMode {
     DryRun,
 }
 
+/// The appends for one target leader. `tickets` and `appends` correspond by index.
+#[derive(Default)]
+struct AppendBatch {
+    tickets: Vec<Ticket>,
+    appends: Vec<Append>,
+}
+
+/// The epochs to verify with one source leader. `tickets` and `epochs` correspond by index.
+#[derive(Default)]
+struct EpochChecks {
+    tickets: Vec<Ticket>,
+    epochs: Vec<LeaderEpoch>,
+}
+
 /// The partitions that are ready for a request, grouped by leader.
 #[derive(Default)]
 struct Due {
-    appends: BTreeMap<NodeId, (Vec<Ticket>, Vec<Append>)>,
-    epochs: BTreeMap<NodeId, (Vec<Ticket>, Vec<LeaderEpoch>)>,
+    appends: BTreeMap<NodeId, AppendBatch>,
+    epochs: BTreeMap<NodeId, EpochChecks>,
     fetches: BTreeMap<NodeId, Vec<Ticket>>,
     /// Leaders whose fetch uses the short wait, because one of their partitions is only briefly excluded from it.
     short_wait_leaders: HashSet<NodeId>,
@@ -92,10 +106,10 @@ impl Run {
                     }
                 };
 
-                for (leader, (tickets, appends)) in due.appends {
+                for (leader, AppendBatch { tickets, appends }) in due.appends {
                     send(Slot::Append(leader), Box::pin(self.append(leader, tickets, appends)));
                 }
-                for (leader, (tickets, epochs)) in due.epochs {
+                for (leader, EpochChecks { tickets, epochs }) in due.epochs {
                     send(Slot::Verify(leader), Box::pin(self.verify(leader, tickets, epochs)));
                 }
                 for (leader, mut tickets) in due.fetches {
@@ -167,7 +181,7 @@ impl Run {
             if !busy.contains(&Slot::Append(target_leader.0))
                 && let Some(append) = copy.take_append(target_leader, is_dry)
             {
-                let (tickets, appends) = due.appends.entry(target_leader.0).or_default();
+                let AppendBatch { tickets, appends } = due.appends.entry(target_leader.0).or_default();
                 tickets.push(ticket(copy, copy.spec.target_id, target_leader));
                 appends.push(append);
             }
@@ -187,7 +201,7 @@ impl Run {
                 && (progress.has_copied_schemas || id.topic == SCHEMAS);
             match copy.epoch_to_verify(source_leader) {
                 Some(epoch) => {
-                    let (tickets, epochs) = due.epochs.entry(source_leader.0).or_default();
+                    let EpochChecks { tickets, epochs } = due.epochs.entry(source_leader.0).or_default();
                     tickets.push(ticket(copy, copy.spec.source_id, source_leader));
                     epochs.push(epoch);
                     due.short_wait_leaders.insert(source_leader.0);
@@ -389,8 +403,8 @@ impl Run {
 
         if !out_of_range.is_empty() {
             let ranges = requests::ranges(source, &out_of_range).await;
-            self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, (start, end)| {
-                copy.out_of_range(&ticket.id, start, end, clock.now());
+            self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, range| {
+                copy.out_of_range(&ticket.id, range.start, range.end, clock.now());
                 // If the position has not changed, back off before fetching it again.
                 if copy.fetch_offset() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });

@@ -16,6 +16,7 @@ use strandline_admin::Admin;
 use strandline_common::ids::Offset;
 use strandline_config::mirror::{self, MIRRORING, STOPPED, STOPPING};
 use strandline_config::topic as key;
+use strandline_connection::ClientError;
 use strandline_network::{NetworkClient, offsets};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::produce::PartitionProduceResponse;
@@ -31,37 +32,37 @@ const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The combined response of a stopping topic's partition leaders.
 #[derive(Debug, PartialEq, Eq)]
-enum Report {
+enum EndOffsetReport {
     /// The final end offset of each partition.
-    Ends(Vec<Offset>),
+    Final(Vec<Offset>),
     /// Another failover or promotion has already stopped the topic.
     Stopped,
     /// The partition with this index has no final end offset yet.
-    Waiting(usize),
+    NotFinal(usize),
     /// The user is not authorized to write to the topic.
     Forbidden,
 }
 
-impl Report {
+impl EndOffsetReport {
     /// Interprets the responses to `probe_leaders` for one topic. A stopped topic responds with POLICY_VIOLATION, and a
     /// stopping partition with OFFSET_NOT_AVAILABLE and, once it is final, its end offset.
-    fn from_responses(responses: &[Option<PartitionProduceResponse>]) -> Report {
+    fn from_responses(responses: &[Option<PartitionProduceResponse>]) -> EndOffsetReport {
         let has_code = |code| responses.iter().flatten().any(|response| response.error_code == code);
         if has_code(ErrorCode::POLICY_VIOLATION) {
-            return Report::Stopped;
+            return EndOffsetReport::Stopped;
         }
         if has_code(ErrorCode::TOPIC_AUTHORIZATION_FAILED) {
-            return Report::Forbidden;
+            return EndOffsetReport::Forbidden;
         }
 
         let mut ends = Vec::new();
         for (index, response) in responses.iter().enumerate() {
             match response.as_ref().map(|response| (response.error_code, response.mirror_end)) {
                 Some((ErrorCode::OFFSET_NOT_AVAILABLE, end @ 0..)) => ends.push(end),
-                _ => return Report::Waiting(index),
+                _ => return EndOffsetReport::NotFinal(index),
             }
         }
-        Report::Ends(ends)
+        EndOffsetReport::Final(ends)
     }
 }
 
@@ -79,48 +80,52 @@ pub fn failover(
         let target = Admin::with_network(target, CALL_TIMEOUT);
         let copies = Copies::read(&target, |_| true).await?;
 
-        let chosen = choose(&copies, topics)?;
-        let FrozenTopics { stopping, mut failures } = freeze(&target, &copies, &chosen).await?;
-        failures.extend(record_ends(&target, stopping).await?);
+        let selected = select_topics(&copies, topics)?;
+        // Freeze first: until a topic is `stopping`, a running mirror can still move its end offsets.
+        let FrozenTopics { stopping, mut failures } = freeze(&target, &copies, &selected).await?;
+        failures.extend(stop_when_final(&target, stopping).await?);
         fail_with(failures)?;
 
-        writable::until_writable(&target, &chosen).await?;
-        Ok(chosen)
+        writable::until_writable(&target, &selected).await?;
+        Ok(selected)
     })
 }
 
 /// Returns the topics to fail over: the `named` topics, or else all read-only mirror topics.
-fn choose(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, MirrorError> {
-    let unknown = named.into_iter().flatten().filter(|name| copies.state(name).is_none()).map(|name| {
+fn select_topics(copies: &Copies, named: Option<&[String]>) -> Result<Vec<String>, MirrorError> {
+    let mut failures = BTreeMap::new();
+    for name in named.into_iter().flatten().filter(|name| copies.state(name).is_none()) {
         let message = match copies.configs.get(name) {
             Some(Err(error)) => format!("the target: {error}"),
             _ => format!("topic {name:?} is not a mirror topic on the target"),
         };
-        (name.clone(), message)
-    });
-    fail_with(unknown.collect())?;
+        failures.insert(name.clone(), message);
+    }
+    fail_with(failures)?;
 
-    let chosen = match named {
+    let selected = match named {
         Some(named) => named.iter().cloned().collect(),
         None => copies.read_only_topics().cloned().collect(),
     };
-    let names_schemas = named.into_iter().flatten().any(|name| name == SCHEMAS);
-    Ok(writable::with_schemas(copies, chosen, names_schemas, &BTreeSet::new()))
+    let is_schemas_named = named.into_iter().flatten().any(|name| name == SCHEMAS);
+    Ok(writable::with_schemas(copies, selected, is_schemas_named, &BTreeSet::new()))
 }
 
 /// The result of [`freeze`].
 struct FrozenTopics {
+    /// The topics whose final end offsets must still be recorded.
     stopping: Vec<String>,
     /// The error message for each topic that could not be frozen.
     failures: BTreeMap<String, String>,
 }
 
 /// Sets topics to `stopping`, which blocks further mirror appends.
-async fn freeze(target: &Admin, copies: &Copies, chosen: &[String]) -> Result<FrozenTopics, MirrorError> {
-    let mirroring: Vec<String> = chosen.iter().filter(|name| copies.state(name) == Some(MIRRORING)).cloned().collect();
+async fn freeze(target: &Admin, copies: &Copies, selected: &[String]) -> Result<FrozenTopics, MirrorError> {
+    let mirroring: Vec<String> =
+        selected.iter().filter(|name| copies.state(name) == Some(MIRRORING)).cloned().collect();
     let errors = writable::set_state(target, &mirroring, STOPPING).await?;
     let is_stopping = |name: &&String| copies.state(name) != Some(STOPPED) && !errors.contains_key(*name);
-    let stopping = chosen.iter().filter(is_stopping).cloned().collect();
+    let stopping = selected.iter().filter(is_stopping).cloned().collect();
 
     let mut rejected = BTreeMap::new();
     let mut failures = BTreeMap::new();
@@ -132,22 +137,34 @@ async fn freeze(target: &Admin, copies: &Copies, chosen: &[String]) -> Result<Fr
         }
     }
 
-    if !rejected.is_empty() {
-        // Either another call stopped these topics concurrently, or the target has brokers from an earlier release.
-        let current = Copies::read(target, |name| rejected.contains_key(name)).await?;
-        rejected.retain(|name, _| current.state(name) == Some(MIRRORING));
-        for (name, error) in &rejected {
-            tracing::warn!("could not record the failover offsets of topic {name:?}: {error}");
-        }
-        writable::stop(target, &Vec::from_iter(rejected.into_keys())).await?;
-    }
+    stop_without_end_offsets(target, rejected).await?;
 
     Ok(FrozenTopics { stopping, failures })
 }
 
+/// Stops the topics that rejected the `stopping` state and are still mirroring. Their end offsets are not recorded.
+async fn stop_without_end_offsets(
+    target: &Admin,
+    mut rejected: BTreeMap<String, ClientError>,
+) -> Result<(), MirrorError> {
+    if rejected.is_empty() {
+        return Ok(());
+    }
+
+    // Either another call stopped these topics concurrently, or the target has brokers from an earlier release.
+    let current = Copies::read(target, |name| rejected.contains_key(name)).await?;
+    rejected.retain(|name, _| current.state(name) == Some(MIRRORING));
+
+    for (name, error) in &rejected {
+        tracing::warn!("could not record the failover offsets of topic {name:?}: {error}");
+    }
+    writable::stop(target, &Vec::from_iter(rejected.into_keys())).await?;
+    Ok(())
+}
+
 /// Stops each `stopping` topic as soon as its end offsets are final. Returns an error message for each topic that stays
 /// read-only.
-async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTreeMap<String, String>, MirrorError> {
+async fn stop_when_final(target: &Admin, mut remaining: Vec<String>) -> Result<BTreeMap<String, String>, MirrorError> {
     let network = target.network();
     let clock = &network.connector().clock;
     let deadline = clock.monotonic() + END_OFFSETS_TIMEOUT;
@@ -157,67 +174,75 @@ async fn record_ends(target: &Admin, mut remaining: Vec<String>) -> Result<BTree
         let responses =
             offsets::retrying(network, 2 * CALL_TIMEOUT, || writable::probe_leaders(network, &remaining)).await;
 
-        let mut ends = BTreeMap::new();
-        let mut waiting = BTreeMap::new();
+        let mut final_ends = BTreeMap::new();
+        let mut retry_reasons = BTreeMap::new();
         for (name, responses) in responses.map_err(MirrorError::Target)? {
-            match Report::from_responses(&responses) {
-                Report::Ends(end_offsets) => drop(ends.insert(name, end_offsets)),
-                Report::Stopped => {}
-                Report::Waiting(index) => {
-                    waiting.insert(name, format!("partition {index} has no leader with fully caught-up replicas"));
+            match EndOffsetReport::from_responses(&responses) {
+                EndOffsetReport::Final(end_offsets) => {
+                    final_ends.insert(name, end_offsets);
                 }
-                Report::Forbidden => drop(failures.insert(name, "the target's user needs Write on it".to_owned())),
+                EndOffsetReport::Stopped => {}
+                EndOffsetReport::NotFinal(index) => {
+                    retry_reasons
+                        .insert(name, format!("partition {index} has no leader with fully caught-up replicas"));
+                }
+                EndOffsetReport::Forbidden => {
+                    failures.insert(name, "the target's user needs Write on it".to_owned());
+                }
             }
         }
-        waiting.extend(stop_at(target, &ends).await?);
+        retry_reasons.extend(stop_at_end_offsets(target, &final_ends).await?);
 
         if clock.monotonic() >= deadline {
-            failures.extend(waiting);
+            failures.extend(retry_reasons);
             break;
         }
-        remaining = waiting.into_keys().collect();
+        remaining = retry_reasons.into_keys().collect();
         if !remaining.is_empty() {
             clock.sleep(POLL).await;
         }
     }
 
-    for (name, problem) in &mut failures {
-        *problem = format!("topic {name:?} stays read-only, because {problem}: run the failover again");
+    for (name, reason) in &mut failures {
+        *reason = format!("topic {name:?} stays read-only, because {reason}: run the failover again");
     }
     Ok(failures)
 }
 
 /// Stops the topics and records their final end offsets. Returns a reason for each topic that must be retried.
-async fn stop_at(
+async fn stop_at_end_offsets(
     target: &Admin,
     ends: &BTreeMap<String, Vec<Offset>>,
 ) -> Result<BTreeMap<String, String>, MirrorError> {
-    let mut problems = BTreeMap::new();
+    let mut retry_reasons = BTreeMap::new();
     if ends.is_empty() {
-        return Ok(problems);
+        return Ok(retry_reasons);
     }
 
     // Reread the topics: a mirror may have added partitions or inherited failovers before they entered `stopping`.
     let copies = Copies::read(target, |name| ends.contains_key(name)).await?;
     let mut edits = BTreeMap::new();
     for (name, ends) in ends {
-        let partitions = copies.view.topics.get(name.as_str()).map(|topic| topic.partitions.len());
+        let partition_count = copies.view.topics.get(name.as_str()).map(|topic| topic.partitions.len());
         match copies.configs_for(name) {
             Some(copy) if copy.state() == Some(STOPPED) => {}
-            Some(copy) if copy.state() == Some(STOPPING) && partitions == Some(ends.len()) => {
-                edits.insert(name.clone(), stopped_at(copy, ends));
+            Some(copy) if copy.state() == Some(STOPPING) && partition_count == Some(ends.len()) => {
+                edits.insert(name.clone(), stop_edits(copy, ends));
             }
-            _ => drop(problems.insert(name.clone(), "a broker has outdated metadata for it".to_owned())),
+            _ => {
+                retry_reasons.insert(name.clone(), "a broker has outdated metadata for it".to_owned());
+            }
         }
     }
 
     for (name, error) in configs::alter(target, &edits).await? {
-        problems.insert(name, format!("the target rejected the change ({error})"));
+        retry_reasons.insert(name, format!("the target rejected the change ({error})"));
     }
-    Ok(problems)
+    Ok(retry_reasons)
 }
 
-fn stopped_at(copy: &Configs, ends: &[Offset]) -> Edits {
+/// Returns the config edits that stop a topic and add its end offsets to its failover history.
+fn stop_edits(copy: &Configs, ends: &[Offset]) -> Edits {
     let entry = mirror::failover_entry(copy.source().unwrap_or_default(), ends);
     let failovers = mirror::append_entry(copy.failovers(), &entry);
     configs::setting([(key::MIRROR_STATE.name(), STOPPED), (key::MIRROR_FAILOVERS.name(), &failovers)])
@@ -231,11 +256,15 @@ mod tests {
     fn end_offset_is_final_only_when_stopping_and_replicated() {
         let response =
             |error_code, mirror_end| Some(PartitionProduceResponse { error_code, mirror_end, ..Default::default() });
-        let report = |second| Report::from_responses(&[response(ErrorCode::OFFSET_NOT_AVAILABLE, 7), second]);
-        assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, 0)), Report::Ends(vec![7, 0]));
-        assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, -1)), Report::Waiting(1));
-        assert_eq!(report(response(ErrorCode::OFFSET_OUT_OF_RANGE, 3)), Report::Waiting(1), "it is still mirroring");
-        assert_eq!(report(None), Report::Waiting(1));
-        assert_eq!(report(response(ErrorCode::POLICY_VIOLATION, -1)), Report::Stopped);
+        let report = |second| EndOffsetReport::from_responses(&[response(ErrorCode::OFFSET_NOT_AVAILABLE, 7), second]);
+        assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, 0)), EndOffsetReport::Final(vec![7, 0]));
+        assert_eq!(report(response(ErrorCode::OFFSET_NOT_AVAILABLE, -1)), EndOffsetReport::NotFinal(1));
+        assert_eq!(
+            report(response(ErrorCode::OFFSET_OUT_OF_RANGE, 3)),
+            EndOffsetReport::NotFinal(1),
+            "it is still mirroring"
+        );
+        assert_eq!(report(None), EndOffsetReport::NotFinal(1));
+        assert_eq!(report(response(ErrorCode::POLICY_VIOLATION, -1)), EndOffsetReport::Stopped);
     }
 }

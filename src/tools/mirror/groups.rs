@@ -119,6 +119,13 @@ impl Mirror {
     }
 }
 
+/// A partition that has not reached its mark.
+struct LaggingPartition<'a> {
+    id: &'a TopicPartition,
+    /// The offset of the open transaction that blocks the partition, if any.
+    blocked_at: Option<Offset>,
+}
+
 impl Run {
     /// Runs one round. `previous` holds the previous round's groups, and is updated to this round's.
     pub(super) async fn sync_round(&self, previous: &mut Groups) -> Result<(), MirrorError> {
@@ -137,7 +144,7 @@ impl Run {
         // The wait may have ended only because a failover stopped the topics, so check their state again.
         self.survey().await?;
         let states = self.status().topics;
-        let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|(actual, _)| *actual == state);
+        let has_state = |id: &TopicPartition, state| states.get(&id.topic).is_some_and(|topic| topic.state == state);
         if marks.keys().any(|id| has_state(id, State::Stopping) || has_state(id, State::Stopped)) {
             return Ok(());
         }
@@ -212,8 +219,8 @@ impl Run {
     async fn wait_until_copied(&self, marks: &HashMap<TopicPartition, Offset>) {
         let clock = self.mirror.clock();
         let warn_at = clock.monotonic() + BLOCKED_WARNING_DELAY;
-        while let Some((id, stable)) = self.first_behind(marks) {
-            if let Some(stable) = stable
+        while let Some(LaggingPartition { id, blocked_at }) = self.first_behind(marks) {
+            if let Some(stable) = blocked_at
                 && clock.monotonic() >= warn_at
             {
                 self.warn_once(format!(
@@ -224,30 +231,28 @@ impl Run {
         }
     }
 
-    /// Returns a partition that has not reached its mark, and the offset of the open transaction that blocks it, if
-    /// any.
-    /// A mark is the source's end offset at the start of the round.
-    fn first_behind<'a>(
-        &self,
-        marks: &'a HashMap<TopicPartition, Offset>,
-    ) -> Option<(&'a TopicPartition, Option<Offset>)> {
+    /// Returns a partition that has not reached its mark, which is the source's end offset at the start of the round.
+    fn first_behind<'a>(&self, marks: &'a HashMap<TopicPartition, Offset>) -> Option<LaggingPartition<'a>> {
         let states = self.status().topics;
         let progress = self.progress.lock();
-        let is_copied = |id: &TopicPartition| states.get(&id.topic).is_some_and(|(state, _)| state.is_copied());
+        let is_copied = |id: &TopicPartition| states.get(&id.topic).is_some_and(|topic| topic.state.is_copied());
 
         let behind = marks.iter().filter(|(id, _)| is_copied(id)).filter_map(|(id, mark)| {
             match progress.partition_copies.get(id) {
-                None => Some((id, None)),
+                None => Some(LaggingPartition { id, blocked_at: None }),
                 Some(copy) if copy.has_reached(*mark) => None,
-                Some(copy) => Some((
-                    id,
-                    copy.source_ends.map(|ends| ends.last_stable_offset).filter(|stable| copy.has_reached(*stable)),
-                )),
+                Some(copy) => {
+                    let last_stable_offset = copy.source_ends.map(|ends| ends.last_stable_offset);
+                    Some(LaggingPartition {
+                        id,
+                        blocked_at: last_stable_offset.filter(|stable| copy.has_reached(*stable)),
+                    })
+                }
             }
         });
 
         // Prefer a partition that a transaction blocks, because that explains the wait.
-        behind.max_by_key(|(id, stable)| (stable.is_some(), *id))
+        behind.max_by_key(|lagging| (lagging.blocked_at.is_some(), lagging.id))
     }
 
     /// Updates `mirror.synced.ms` on compacted topics whose stored value is older than a tenth of
@@ -261,7 +266,9 @@ impl Run {
                     .spec
                     .delete_retention_ms
                     .is_some_and(|retention_ms| time - copy.spec.synced_at > retention_ms / 10);
-                is_old && marks.contains_key(&***id) && matches!(states.get(&id.topic), Some((State::Mirroring, _)))
+                is_old
+                    && marks.contains_key(&***id)
+                    && states.get(&id.topic).is_some_and(|topic| topic.state == State::Mirroring)
             });
             let synced = configs::setting([(key::MIRROR_SYNCED_MS.name(), &time.to_string())]);
             partition_copies.map(|(id, _)| (id.topic.clone(), synced.clone())).collect()

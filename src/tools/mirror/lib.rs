@@ -136,11 +136,20 @@ impl State {
     }
 }
 
+/// The progress of one mirror topic.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicStatus {
+    /// The topic's state.
+    pub state: State,
+    /// The number of offsets behind the source's high watermarks.
+    pub lag: Offset,
+}
+
 /// The progress of a mirror.
 #[derive(Debug, Clone, Default)]
 pub struct Status {
-    /// Each topic's state, and its lag in offsets behind the source's high watermarks.
-    pub topics: BTreeMap<String, (State, Offset)>,
+    /// The progress of each topic.
+    pub topics: BTreeMap<String, TopicStatus>,
     /// The number of records that this run has copied.
     pub copied_records: u64,
     /// When this run last completed a round, or 0 if it has not. It does not advance while either cluster is
@@ -159,7 +168,7 @@ impl Status {
     /// # Errors
     /// [`MirrorError::Topics`].
     pub fn check(&self) -> Result<(), MirrorError> {
-        let failure = |(name, (state, _)): (&String, &(State, _))| Some((name.clone(), state.failure()?.to_owned()));
+        let failure = |(name, topic): (&String, &TopicStatus)| Some((name.clone(), topic.state.failure()?.to_owned()));
         let failed: BTreeMap<_, _> = self.topics.iter().filter_map(failure).collect();
         if failed.is_empty() { Ok(()) } else { Err(MirrorError::Topics(failed)) }
     }

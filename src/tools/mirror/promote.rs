@@ -14,7 +14,7 @@ use super::groups::Groups;
 use super::run::Run;
 use super::topics::{Cause, Changes, Copies, Isolation};
 use super::writable::{self, fail_with};
-use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State};
+use super::{Mirror, MirrorError, MirrorSummary, SCHEMAS, State, TopicStatus};
 
 /// How long the source's end offsets must be stable before a promotion.
 const QUIET_PERIOD: Duration = Duration::from_secs(2);
@@ -171,7 +171,7 @@ impl Run {
     /// other topic remains.
     fn check_failures(&self) -> Result<(), MirrorError> {
         let mut status = self.status();
-        let has_others = status.topics.iter().any(|(name, (state, _))| name != SCHEMAS && state.is_copied());
+        let has_others = status.topics.iter().any(|(name, topic)| name != SCHEMAS && topic.state.is_copied());
         if has_others && self.mirror.options.topics.is_none() {
             let deleted = self.topics_failed_by(Cause::Deleted);
             status.topics.retain(|name, _| !deleted.contains(name));
@@ -190,7 +190,7 @@ impl Run {
         let progress = self.progress.lock();
 
         let mut problems = BTreeMap::new();
-        for (name, (state, _)) in &states {
+        for (name, TopicStatus { state, .. }) in &states {
             let mut lag = None;
             let mut open_transaction = None;
             // The map is sorted by topic, so this range starts with the topic's partitions.

@@ -1,6 +1,7 @@
 //! The copier's requests. Each goes to one leader, covers many partitions, and is not retried here.
 
 use std::collections::HashMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,15 +172,15 @@ pub(super) async fn fetch(
     Ok(tickets.iter().map(|ticket| responses.remove(&(ticket.id.topic.as_str(), ticket.id.partition))).collect())
 }
 
-/// Returns the log start and the high watermark of each partition.
-pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> PartitionResponses<(Offset, Offset)> {
+/// Returns each partition's range from its log start to its high watermark.
+pub(super) async fn ranges(source: &NetworkClient, tickets: &[Ticket]) -> PartitionResponses<Range<Offset>> {
     let list = async |time| {
         let wanted = tickets.iter().map(|ticket| (TopicPartition::clone(&ticket.id), time)).collect();
         list_offsets(source, &wanted, IsolationLevel::ReadUncommitted, CALL_TIMEOUT).await
     };
     let starts = list(EARLIEST).await?;
     let ends = list(LATEST).await?;
-    Ok(tickets.iter().map(|ticket| Some((starts.get(&*ticket.id)?.offset, ends.get(&*ticket.id)?.offset))).collect())
+    Ok(tickets.iter().map(|ticket| Some(starts.get(&*ticket.id)?.offset..ends.get(&*ticket.id)?.offset)).collect())
 }
 
 /// Returns the partition's last stable offset if there are no batches between the ticket's offset and that offset.

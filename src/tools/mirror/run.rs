@@ -18,8 +18,8 @@ use super::configs::is_history;
 use super::copier::CopyMode;
 use super::groups::Groups;
 use super::partition_copy::PartitionCopy;
-use super::topics::{Cause, Changes, Isolation, Surveyed, partitions_of};
-use super::{Mirror, MirrorError, SCHEMAS, State, Status};
+use super::topics::{Cause, Changes, Isolation, Survey, Surveyed, partitions_of};
+use super::{Mirror, MirrorError, SCHEMAS, State, Status, TopicStatus};
 
 /// The interval between topic surveys. `ROUND_INTERVAL` is the interval between group offset rounds.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(2);
@@ -140,7 +140,7 @@ impl Mirror {
         let access = tokio::sync::Mutex::new(access);
         let run =
             Run { mirror: self.clone(), changes, progress: Mutex::default(), survey_lock: Default::default(), access };
-        let (topics, created) = self.survey(&self.copies().await?, changes).await?;
+        let Survey { topics, created } = self.survey(&self.copies().await?, changes).await?;
         let starts = self.requested_starts(&created).await?;
         run.progress.lock().requested_starts = starts;
         run.progress.lock().apply_survey(topics);
@@ -179,12 +179,13 @@ impl Mirror {
 
             let mut status = run.status();
             // A pending topic's lag is estimated from the source's offsets alone.
-            let is_pending = |id: &TopicPartition| matches!(status.topics.get(&id.topic), Some((State::Pending, _)));
+            let is_pending =
+                |id: &TopicPartition| status.topics.get(&id.topic).is_some_and(|topic| topic.state == State::Pending);
             let pending: Vec<_> = run.partitions().into_iter().filter(is_pending).collect();
             let starts = self.source_offsets(&pending, EARLIEST, Isolation::ReadUncommitted).await?;
             for (id, end) in self.source_offsets(&pending, LATEST, Isolation::ReadUncommitted).await? {
                 let backlog = end - starts.get(&id).unwrap_or(&0);
-                status.topics.entry(id.topic.clone()).and_modify(|(_, lag)| *lag += backlog);
+                status.topics.entry(id.topic.clone()).and_modify(|topic| topic.lag += backlog);
             }
 
             for (name, topic) in &run.progress.lock().topics {
@@ -200,11 +201,14 @@ impl Run {
     /// Returns the run's progress as of the latest responses.
     pub fn status(&self) -> Status {
         let progress = self.progress.lock();
-        let states = progress.topics.iter().map(|(name, topic)| (name.clone(), (topic.state.clone(), 0)));
-        let mut topics: BTreeMap<String, (State, Offset)> = states.collect();
+        let states = progress
+            .topics
+            .iter()
+            .map(|(name, topic)| (name.clone(), TopicStatus { state: topic.state.clone(), lag: 0 }));
+        let mut topics: BTreeMap<String, TopicStatus> = states.collect();
 
         for (id, copy) in &progress.partition_copies {
-            if let Some((state, lag)) = topics.get_mut(&id.topic) {
+            if let Some(TopicStatus { state, lag }) = topics.get_mut(&id.topic) {
                 *lag += copy.lag();
                 if let Some(failure) = &copy.failure {
                     *state = State::Failed(failure.clone());
@@ -236,7 +240,7 @@ impl Run {
     /// source.
     fn check_name_conflicts(&self) -> Result<(), MirrorError> {
         let status = self.status();
-        let is_idle = status.topics.iter().all(|(name, (state, _))| name == SCHEMAS || !state.is_copied());
+        let is_idle = status.topics.iter().all(|(name, topic)| name == SCHEMAS || !topic.state.is_copied());
         if is_idle && !self.topics_failed_by(Cause::NameConflict).is_empty() { status.check() } else { Ok(()) }
     }
 
@@ -298,12 +302,12 @@ impl Run {
             self.check_name_conflicts()?;
 
             let topics = self.status().topics;
-            for failure in topics.values().filter_map(|(state, _)| state.failure()) {
+            for failure in topics.values().filter_map(|topic| topic.state.failure()) {
                 self.warn_once(failure.to_owned());
             }
 
             // A pending topic is not copied until the next survey, so survey sooner.
-            let is_pending = topics.values().any(|(state, _)| *state == State::Pending);
+            let is_pending = topics.values().any(|topic| topic.state == State::Pending);
             self.mirror.clock().sleep(if is_pending { SURVEY_INTERVAL / 10 } else { SURVEY_INTERVAL }).await;
             if let Err(error) = self.survey().await {
                 self.warn_once(format!("{error}; trying again"));
@@ -335,7 +339,7 @@ impl Run {
                 progress.apply_survey(topics);
             }
 
-            let (topics, created) = self.mirror.survey(&copies, self.changes).await?;
+            let Survey { topics, created } = self.mirror.survey(&copies, self.changes).await?;
             self.progress.lock().apply_survey(topics);
             if created.is_empty() {
                 return Ok(());
@@ -347,7 +351,7 @@ impl Run {
     pub(super) fn partitions(&self) -> Vec<TopicPartition> {
         let states = self.status().topics;
         let progress = self.progress.lock();
-        let is_healthy = |name: &str| states.get(name).is_some_and(|(state, _)| state.failure().is_none());
+        let is_healthy = |name: &str| states.get(name).is_some_and(|topic| topic.state.failure().is_none());
         let topics = progress.topics.iter().filter(|(name, _)| is_healthy(name));
         topics.flat_map(|(name, topic)| partitions_of(name, topic.partitions)).collect()
     }
@@ -357,7 +361,8 @@ impl Run {
         let states = self.status().topics;
         let progress = self.progress.lock();
 
-        let is_mirroring = |id: &TopicPartition| matches!(states.get(&id.topic), Some((State::Mirroring, _)));
+        let is_mirroring =
+            |id: &TopicPartition| states.get(&id.topic).is_some_and(|topic| topic.state == State::Mirroring);
         let (id, _) =
             progress.partition_copies.iter().find(|(id, copy)| copy.source_ends.is_none() && is_mirroring(id))?;
         Some(id.clone())

@@ -166,19 +166,21 @@ struct MissingOnTarget {
     configs: BTreeMap<String, Edits>,
 }
 
+/// The result of [`Mirror::survey`].
+pub(super) struct Survey {
+    pub(super) topics: BTreeMap<String, Surveyed>,
+    /// The topics that the survey created on the target.
+    pub(super) created: Vec<String>,
+}
+
 impl Mirror {
     pub(super) async fn copies(&self) -> Result<Copies, MirrorError> {
         Copies::read(&self.target, |name| self.options.selects(name)).await
     }
 
     /// Compares the source's topics with the target's, and makes the changes that `changes` allows. A topic that is
-    /// created or gains partitions is [`State::Pending`] until the next survey. Also returns the names of the created
-    /// topics.
-    pub(super) async fn survey(
-        &self,
-        copies: &Copies,
-        changes: Changes,
-    ) -> Result<(BTreeMap<String, Surveyed>, Vec<String>), MirrorError> {
+    /// created or gains partitions is [`State::Pending`] until the next survey.
+    pub(super) async fn survey(&self, copies: &Copies, changes: Changes) -> Result<Survey, MirrorError> {
         let view = view_of(&self.source).await.map_err(MirrorError::Source)?;
         let cluster_id = view.cluster_id.as_deref().unwrap_or_default();
         if view.cluster_id == copies.view.cluster_id {
@@ -240,7 +242,7 @@ impl Mirror {
 
         let created =
             if changes > Changes::None { self.create_missing(missing, &mut surveys).await? } else { Vec::new() };
-        Ok((surveys, created))
+        Ok(Survey { topics: surveys, created })
     }
 
     /// Compares a source topic (`original`) with its mirror topic (`copy`), and adds what the target lacks to

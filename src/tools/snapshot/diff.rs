@@ -86,11 +86,16 @@ pub struct Difference {
     pub there: Option<String>,
 }
 
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct GroupPartition {
+    group: String,
+    partition: TopicPartition,
+}
+
 /// A cluster's topics, configs and committed offsets.
 struct ClusterContents {
     topics: BTreeMap<String, Topic>,
-    /// The committed offsets, by group.
-    offsets: BTreeMap<(String, TopicPartition), Offset>,
+    offsets: BTreeMap<GroupPartition, Offset>,
 }
 
 struct Topic {
@@ -121,9 +126,9 @@ pub fn diff(
     let theirs = contents(there, topics)?;
 
     let mut differences = Vec::new();
-    for (name, pair) in pairs(&ours.topics, &theirs.topics) {
+    for (name, Sides { our, their }) in pairs(&ours.topics, &theirs.topics) {
         let count_before = differences.len();
-        if let (Some(our), Some(their)) = pair {
+        if let (Some(our), Some(their)) = (our, their) {
             differences.extend(settings(our, their));
             if options.by_key {
                 records::compare_by_key(here, there, name, options, &mut differences)?;
@@ -142,8 +147,8 @@ pub fn diff(
             let exists = |topic: Option<&Topic>| topic.map(|_| "exists".to_owned());
             differences.push(Difference {
                 what: "topic",
-                here: exists(pair.0),
-                there: exists(pair.1),
+                here: exists(our),
+                there: exists(their),
                 ..Difference::default()
             });
         }
@@ -156,8 +161,8 @@ pub fn diff(
 
     // Group offsets are comparable only if records are matched by offset.
     let has_offsets = !options.by_key && !options.ignores("offset");
-    let offsets = pairs(&ours.offsets, &theirs.offsets).filter(|(_, (our, their))| has_offsets && our != their);
-    differences.extend(offsets.map(|((group, id), (our, their))| Difference {
+    let offsets = pairs(&ours.offsets, &theirs.offsets).filter(|(_, Sides { our, their })| has_offsets && our != their);
+    differences.extend(offsets.map(|(GroupPartition { group, partition: id }, Sides { our, their })| Difference {
         what: "offset",
         topic: id.topic.clone(),
         partition: Some(id.partition),
@@ -183,8 +188,8 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
     // A mirror topic stores as overrides the values that its source only inherits, so compare effective values.
     let is_mirror = ours.is_mirror || theirs.is_mirror;
     let [ours, theirs] = [ours, theirs].map(|topic| if is_mirror { &topic.mirrored_configs } else { &topic.configs });
-    let configs = pairs(ours, theirs).filter(|(_, (our, their))| our != their);
-    differences.extend(configs.map(|(name, (our, their))| Difference {
+    let configs = pairs(ours, theirs).filter(|(_, Sides { our, their })| our != their);
+    differences.extend(configs.map(|(name, Sides { our, their })| Difference {
         what: "config",
         name: Some(name.clone()),
         here: our.cloned(),
@@ -194,13 +199,19 @@ fn settings(ours: &Topic, theirs: &Topic) -> Vec<Difference> {
     differences
 }
 
+/// A key's value in each of the two clusters.
+struct Sides<'a, V> {
+    our: Option<&'a V>,
+    their: Option<&'a V>,
+}
+
 /// Returns each key of either map, with its value in each map.
 fn pairs<'a, K: Ord, V>(
     ours: &'a BTreeMap<K, V>,
     theirs: &'a BTreeMap<K, V>,
-) -> impl Iterator<Item = (&'a K, (Option<&'a V>, Option<&'a V>))> {
+) -> impl Iterator<Item = (&'a K, Sides<'a, V>)> {
     let keys: BTreeSet<&K> = ours.keys().chain(theirs.keys()).collect();
-    keys.into_iter().map(|key| (key, (ours.get(key), theirs.get(key))))
+    keys.into_iter().map(|key| (key, Sides { our: ours.get(key), their: theirs.get(key) }))
 }
 
 /// Reads the configs and leaders of the `wanted` topics (or of all topics), and the groups' offsets in them.
@@ -244,7 +255,9 @@ fn contents(admin: &Admin, wanted: Option<&[String]>) -> Result<ClusterContents,
                 positions => positions?,
             };
             let selected = positions.into_iter().filter(|(id, _)| is_wanted(&id.topic));
-            offsets.extend(selected.map(|(id, offset)| ((group.id.clone(), id), offset)));
+            offsets.extend(
+                selected.map(|(id, offset)| (GroupPartition { group: group.id.clone(), partition: id }, offset)),
+            );
         }
         Ok(ClusterContents { topics, offsets })
     })

@@ -173,6 +173,15 @@ fn seal(fs: &dyn FileSystem, root: &Path, manifest: Manifest) -> Result<Manifest
     Ok(manifest)
 }
 
+/// The size of a snapshot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SnapshotSize {
+    /// The number of files.
+    pub files: usize,
+    /// The total size of the files.
+    pub bytes: u64,
+}
+
 impl Manifest {
     fn checksum(&self) -> u32 {
         // Serializing these fields cannot fail.
@@ -226,8 +235,8 @@ impl Manifest {
     }
 
     /// Returns the number of files and their total size in bytes.
-    pub fn size(&self) -> (usize, u64) {
-        (self.files.len(), self.files.values().map(|file| file.size).sum())
+    pub fn size(&self) -> SnapshotSize {
+        SnapshotSize { files: self.files.len(), bytes: self.files.values().map(|file| file.size).sum() }
     }
 
     /// Returns the number of partitions in the snapshot.

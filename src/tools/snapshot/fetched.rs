@@ -183,6 +183,15 @@ impl PartitionObservations {
     }
 }
 
+/// The result of one round of copying.
+struct CopyRound {
+    groups: Groups,
+    /// A note about unfinished commits.
+    commit_note: Option<String>,
+    /// A message for each possible inconsistency.
+    inconsistencies: Vec<String>,
+}
+
 impl SnapshotWriter<'_> {
     fn block_on<T>(&self, request: impl Future<Output = T>) -> T {
         self.admin.network().connector().runtime.block_on(request)
@@ -206,12 +215,12 @@ impl SnapshotWriter<'_> {
             self.remove_deleted_topics(&views)?;
             let deletion_watch =
                 Watch::begin(self.admin.network(), views.iter().map(|topic| (topic.name.to_string(), topic.id)));
-            let (groups, note, inconsistencies) = match self.copy_round(&views, &deletion_watch, topics.is_none(), mask)
-            {
-                // A topic was deleted during the round. Retry without it.
-                Err(_) if self.block_on(deletion_watch.has_deletions()) => continue,
-                ended => ended?,
-            };
+            let CopyRound { groups, commit_note: note, inconsistencies } =
+                match self.copy_round(&views, &deletion_watch, topics.is_none(), mask) {
+                    // A topic was deleted during the round. Retry without it.
+                    Err(_) if self.block_on(deletion_watch.has_deletions()) => continue,
+                    ended => ended?,
+                };
 
             round += 1;
             if inconsistencies.is_empty() || round == MAX_ROUNDS {
@@ -248,23 +257,22 @@ impl SnapshotWriter<'_> {
         Ok(())
     }
 
-    /// Copies the new records. Returns the groups, a note about unfinished commits, and a message for each possible
-    /// inconsistency.
+    /// Copies the new records.
     fn copy_round(
         &mut self,
         views: &[Arc<CachedTopicMetadata>],
         watch: &Watch,
         is_whole: bool,
         mask: &mut Option<Mask>,
-    ) -> Result<(Groups, Option<String>, Vec<String>), FetchedError> {
+    ) -> Result<CopyRound, FetchedError> {
         views.iter().try_for_each(|topic| self.add_topic(topic))?;
         let watermarks_before_round = self.block_on(offsets(self.admin, partitions(views), LATEST))?;
-        let note = self.block_on(wait_for_commits(self.admin))?;
+        let commit_note = self.block_on(wait_for_commits(self.admin))?;
         let is_copied = |id: &TopicPartition| self.copy.image.partition(&id.topic, id.partition).is_some();
         // Read the group offsets before the records, so that no group is ahead of the copied logs.
         let groups = self.block_on(Groups::read(self.admin, is_copied, is_whole))?;
         let observations = self.add_new_records(views, &watermarks_before_round, watch.deleted(), mask)?;
-        Ok((groups, note, self.inconsistencies(&observations)?))
+        Ok(CopyRound { groups, commit_note, inconsistencies: self.inconsistencies(&observations)? })
     }
 
     /// Removes topics from the copy that were deleted or recreated in the cluster.
@@ -541,7 +549,7 @@ impl SnapshotWriter<'_> {
                 max_producer_id = batch.producer_id().max(max_producer_id);
                 let bytes = match mask {
                     Some(mask) if !batch.is_control() => {
-                        mask.apply(&partition.topic, &batch).map_err(|(offset, problem)| fail(offset, problem))?
+                        mask.apply(&partition.topic, &batch).map_err(|failure| fail(failure.offset, failure.reason))?
                     }
                     _ => Bytes::copy_from_slice(batch.as_bytes()),
                 };

@@ -49,7 +49,7 @@ pub use assemble::{
 };
 pub use destination::{Destination, WAREHOUSE, clear};
 pub use diff::{DiffError, DiffOptions, Difference, SharedOffsets, diff, diff_table};
-pub use directory::{MANIFEST, Manifest, Reference, begin};
+pub use directory::{MANIFEST, Manifest, Reference, SnapshotSize, begin};
 pub use expiry::expired_records;
 pub use fetched::{FetchedError, fetch_snapshot};
 pub use lineage::{Lineage, origin_in_store};

@@ -50,6 +50,13 @@ impl fmt::Debug for Mask {
     }
 }
 
+/// A record that could not be masked.
+#[derive(Debug)]
+pub(super) struct MaskFailure {
+    pub(super) offset: Offset,
+    pub(super) reason: String,
+}
+
 impl Mask {
     /// Returns a mask that calls `function` for each record.
     pub fn with(function: MaskFunction) -> Mask {
@@ -66,8 +73,8 @@ impl Mask {
         })))
     }
 
-    /// Returns the batch with its records masked. On failure, returns the offending record's offset and the reason.
-    pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, (Offset, String)> {
+    /// Returns the batch with its records masked.
+    pub(super) fn apply(&mut self, topic: &str, batch: &Batch<'_>) -> Result<Bytes, MaskFailure> {
         // Masking by field name would corrupt the registry's own records.
         if topic == SCHEMAS_TOPIC && matches!(self.0, Kind::Names(_)) {
             return Ok(Bytes::copy_from_slice(batch.as_bytes()));
@@ -88,7 +95,7 @@ impl Mask {
                 .body(MAX_DECOMPRESSED_BYTES)
                 .ok()
                 .and_then(|body| Some(body.iter().nth(masked_count)?.ok()?.offset));
-            (offset.unwrap_or(batch.base_offset()), problem)
+            MaskFailure { offset: offset.unwrap_or(batch.base_offset()), reason: problem }
         })
     }
 

@@ -348,7 +348,12 @@ impl Inner {
     /// Fails if a topic with unread records was deleted, because the iteration would never reach its end.
     async fn check_not_deleted(&self, reader: &mut Reader, topic: &str, topic_id: Uuid) -> client::Result<()> {
         let name = Arc::from(topic);
-        match reader.network().topic_with_missing_timeout(&name, false, self.api_timeout, DELETED_TOPIC_TIMEOUT).await {
+        let auto_create = false;
+        match reader
+            .network()
+            .topic_with_missing_timeout(&name, auto_create, self.api_timeout, DELETED_TOPIC_TIMEOUT)
+            .await
+        {
             Ok(found) if found.id == topic_id || found.id == Uuid::ZERO || topic_id == Uuid::ZERO => return Ok(()),
             Err(error) if !error.is_missing_topic() => return Err(error),
             _ => {}

@@ -46,7 +46,7 @@ use tokio::sync::Notify;
 
 use crate::consumer::closing::Revoking;
 use crate::consumer::reading::poll_coroutine;
-use crate::consumer::shared::CLOSE;
+use crate::consumer::shared::{CLOSE, ConsumerKind};
 use crate::message::Message;
 use inner::{Callbacks, Ends, Inner};
 use shared::{MaxRecords, Shared};
@@ -164,7 +164,7 @@ pub struct ConsumerSpec<'a, 'py> {
 }
 
 impl ConsumerSpec<'_, '_> {
-    fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, is_multi_task: bool) -> PyResult<Shared> {
+    fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, kind: ConsumerKind) -> PyResult<Shared> {
         let overrides: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
         let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &overrides)?;
         let mut reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
@@ -184,7 +184,7 @@ impl ConsumerSpec<'_, '_> {
             is_closed: AtomicBool::new(false),
             close_started: Notify::new(),
             source: source.clone(),
-            is_multi_task,
+            is_multi_task: kind == ConsumerKind::Async,
             reader_wanted: Notify::new(),
             reader_claims: AtomicUsize::new(0),
             unresolved_topics: Mutex::default(),
@@ -202,14 +202,14 @@ impl ConsumerSpec<'_, '_> {
 impl Consumer {
     /// Creates a consumer for the cluster of `source`.
     pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
-        spec.make(py, source, false).map(Consumer)
+        spec.make(py, source, ConsumerKind::Blocking).map(Consumer)
     }
 }
 
 impl AsyncConsumer {
     /// Creates a consumer for the cluster of `source`.
     pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
-        spec.make(py, source, true).map(AsyncConsumer)
+        spec.make(py, source, ConsumerKind::Async).map(AsyncConsumer)
     }
 }
 

@@ -24,6 +24,15 @@ pub(crate) struct Shared {
     pub(crate) inner: ProcessLocal<Arc<Inner>>,
 }
 
+/// The Python class that wraps a consumer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum ConsumerKind {
+    /// `Consumer`.
+    Blocking,
+    /// `AsyncConsumer`, which several tasks may use concurrently.
+    Async,
+}
+
 impl Shared {
     #[inline]
     pub(super) fn inner(&self) -> PyResult<&Arc<Inner>> {

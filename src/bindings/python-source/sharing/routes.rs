@@ -11,8 +11,15 @@ use strandline_common::address::HostPort;
 #[derive(Default)]
 pub(super) struct BrokerRoutes {
     owners: DirectoryOwners,
-    /// For each address seen so far, its broker's log directory and its index in [`DirectoryOwner::addresses`].
-    listeners: HashMap<HostPort, (PathBuf, usize)>,
+    /// The listener at each address seen so far.
+    listeners: HashMap<HostPort, Listener>,
+}
+
+/// Identifies a broker's listener across restarts.
+struct Listener {
+    log_dir: PathBuf,
+    /// The index in [`DirectoryOwner::addresses`].
+    index: usize,
 }
 
 impl BrokerRoutes {
@@ -20,7 +27,7 @@ impl BrokerRoutes {
     pub(super) fn update(&mut self, owners: DirectoryOwners) {
         for (log_dir, owner) in &owners {
             for (index, address) in owner.addresses().into_iter().enumerate() {
-                self.listeners.extend(address.map(|address| (address, (log_dir.clone(), index))));
+                self.listeners.extend(address.map(|address| (address, Listener { log_dir: log_dir.clone(), index })));
             }
         }
         self.owners = owners;
@@ -39,7 +46,7 @@ impl BrokerRoutes {
     /// Returns the current address of the listener that was at `address`, or `None` if that listener is down. An unknown
     /// address belongs to a node with another directory, and is unchanged.
     pub(super) fn resolve(&self, address: &HostPort) -> Option<HostPort> {
-        let Some((log_dir, index)) = self.listeners.get(address) else { return Some(address.clone()) };
+        let Some(Listener { log_dir, index }) = self.listeners.get(address) else { return Some(address.clone()) };
         let (_, owner) = self.owners.iter().find(|(dir, _)| dir == log_dir)?;
         owner.addresses()[*index].take()
     }

@@ -41,7 +41,8 @@ fn exception(py: Python<'_>, error: MirrorError) -> PyErr {
 
 fn counts(status: Status) -> Counts {
     let topics = status.topics.into_iter();
-    let topics = topics.map(|(name, (state, lag))| (name, (state.name(), lag, state.failure().map(str::to_owned))));
+    let topics =
+        topics.map(|(name, topic)| (name, (topic.state.name(), topic.lag, topic.state.failure().map(str::to_owned))));
     (topics.collect(), status.copied_records)
 }
 

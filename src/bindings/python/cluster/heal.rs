@@ -33,9 +33,9 @@ impl Cluster {
             local.change_links(LinkFaults::heal).await;
 
             let refusals = std::mem::take(&mut *brokers.request_faults.lock());
-            for (id, fault) in refusals {
+            for fault in refusals {
                 // This fails if the fault has already ended, for example because its broker stopped.
-                let _ = local.end_refusal(id, fault).await;
+                let _ = local.end_refusal(fault.broker_id, fault.fault_id).await;
             }
             local.advertise_own_versions().await;
 

@@ -12,7 +12,7 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors};
-use strandline_python_source::brokers::LocalBrokers;
+use strandline_python_source::brokers::{InjectedFault, LocalBrokers};
 
 /// A handle to a fault injected into a broker's request handling.
 ///
@@ -98,7 +98,7 @@ impl RequestFault {
         let requests = RefusedRequests { api, code, times, topic, client_id };
         let fault =
             runtime::wait(py, async move { local.reject_requests(id, requests).await })?.map_err(errors::local)?;
-        brokers.request_faults.lock().push((id, fault));
+        brokers.request_faults.lock().push(InjectedFault { broker_id: id, fault_id: fault });
 
         let description = format!("broker {id} refuses {api}{filters} with {}", code.name());
         Ok(RequestFault {
@@ -123,7 +123,7 @@ impl RequestFault {
         let requests = InterruptedRequests { api, interruption, times, topic, client_id, selection };
         let fault =
             runtime::wait(py, async move { local.interrupt_requests(id, requests).await })?.map_err(errors::local)?;
-        brokers.request_faults.lock().push((id, fault));
+        brokers.request_faults.lock().push(InjectedFault { broker_id: id, fault_id: fault });
 
         let action = match interruption {
             TransportFault::HoldRequest => "holds",
@@ -138,12 +138,12 @@ impl RequestFault {
         })
     }
 
-    fn open(&self) -> PyResult<(&Arc<LocalBrokers>, NodeId, u64)> {
-        let FaultRef { brokers, broker_id: id, fault_id: fault } = self.inner.get()?;
-        if brokers.is_closed() {
+    fn open(&self) -> PyResult<&FaultRef> {
+        let fault = self.inner.get()?;
+        if fault.brokers.is_closed() {
             return Err(errors::closed("cluster"));
         }
-        Ok((brokers, *id, *fault))
+        Ok(fault)
     }
 }
 
@@ -157,9 +157,9 @@ impl RequestFault {
     ///     If the fault has been ended or the broker has restarted.
     #[getter]
     fn remaining(&self, py: Python<'_>) -> PyResult<Option<u64>> {
-        let (brokers, id, fault) = self.open()?;
+        let &FaultRef { ref brokers, broker_id, fault_id } = self.open()?;
         let local = brokers.local().clone();
-        runtime::wait(py, async move { local.refusals_left(id, fault).await })?.map_err(errors::local)
+        runtime::wait(py, async move { local.refusals_left(broker_id, fault_id).await })?.map_err(errors::local)
     }
 
     /// Wait until the fault has affected the number of requests given by `times`.
@@ -180,16 +180,16 @@ impl RequestFault {
     #[pyo3(signature = (timeout=30.0))]
     fn wait(&self, py: Python<'_>, #[pyo3(from_py_with = arg::timeout)] timeout: f64) -> PyResult<()> {
         let within = convert::timeout(Some(timeout))?.unwrap_or(Duration::ZERO);
-        let (brokers, id, fault) = self.open()?;
+        let &FaultRef { ref brokers, broker_id, fault_id } = self.open()?;
         let local = brokers.local().clone();
-        runtime::wait(py, async move { local.wait_refused(id, fault, within).await })?.map_err(errors::local)
+        runtime::wait(py, async move { local.wait_refused(broker_id, fault_id, within).await })?.map_err(errors::local)
     }
 
     /// End the fault, executing any held or delayed requests and sending any held responses.
     fn end(&self, py: Python<'_>) -> PyResult<()> {
-        let (brokers, id, fault) = self.open()?;
+        let &FaultRef { ref brokers, broker_id, fault_id } = self.open()?;
         let local = brokers.local().clone();
-        runtime::wait(py, async move { local.end_refusal(id, fault).await })?.map_err(errors::local)
+        runtime::wait(py, async move { local.end_refusal(broker_id, fault_id).await })?.map_err(errors::local)
     }
 
     fn __repr__(&self) -> String {

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use pyo3::prelude::*;
 use strandline_python_runtime::{errors, log};
-use strandline_python_source::ClusterSource;
+use strandline_python_source::{ClusterSource, SharedConnection};
 
 use crate::clients::client::Client;
 use crate::cluster::{Cluster, startup};
@@ -15,10 +15,10 @@ impl Cluster {
     #[staticmethod]
     fn _open_shared(py: Python<'_>, directory: PathBuf) -> PyResult<Client> {
         let name = directory.to_str().ok_or_else(|| errors::invalid("directory is not valid UTF-8"))?;
-        let (source, has_started) = ClusterSource::open_shared(py, &directory)?;
+        let SharedConnection { source, has_started_brokers } = ClusterSource::open_shared(py, &directory)?;
         let client = Client::new(source.clone());
 
-        if has_started && let Err(raised) = startup::warn_of_expired(py, &source, vec![name.to_owned()]) {
+        if has_started_brokers && let Err(raised) = startup::warn_of_expired(py, &source, vec![name.to_owned()]) {
             client.close(py)?;
             return Err(raised);
         }

@@ -16,8 +16,13 @@ use super::fields::{Fields, NO_PREFIX, Value};
 use super::segment::Segment;
 use super::{Findings, offset_in_name};
 
-/// Reads an index: its base offset, and its entries without the trailing zeros.
-fn read(path: &Path, entry_len: usize, findings: &mut Findings) -> Result<(Offset, Vec<u8>), Failure> {
+struct IndexFile {
+    base_offset: Offset,
+    /// The encoded entries, without the trailing zeros.
+    entries: Vec<u8>,
+}
+
+fn read(path: &Path, entry_len: usize, findings: &mut Findings) -> Result<IndexFile, Failure> {
     let base = offset_in_name(path).ok_or("its name must begin with the base offset, in 20 digits")?;
     let mut bytes = fs::read(path)?;
     let extra = bytes.len() % entry_len;
@@ -27,7 +32,7 @@ fn read(path: &Path, entry_len: usize, findings: &mut Findings) -> Result<(Offse
 
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     bytes.truncate(used.next_multiple_of(entry_len).min(bytes.len() - extra));
-    Ok((base, bytes))
+    Ok(IndexFile { base_offset: base, entries: bytes })
 }
 
 /// Opens the segment that an index belongs to, if it exists.
@@ -49,7 +54,7 @@ fn io_failure(path: &Path, error: &io::Error) -> Failure {
 
 /// Prints and checks an offset index.
 pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
-    let (base, bytes) = read(path, offset_index::ENTRY_LEN, findings)?;
+    let IndexFile { base_offset: base, entries: bytes } = read(path, offset_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
 
     let mut count = 0;
@@ -88,7 +93,7 @@ pub(super) fn dump_offsets(path: &Path, fields: &mut Fields<'_>, findings: &mut 
 
 /// Prints and checks a time index.
 pub(super) fn dump_times(path: &Path, fields: &mut Fields<'_>, findings: &mut Findings) -> Result<(), Failure> {
-    let (base, bytes) = read(path, time_index::ENTRY_LEN, findings)?;
+    let IndexFile { base_offset: base, entries: bytes } = read(path, time_index::ENTRY_LEN, findings)?;
     let mut segment = segment_beside(path, base, findings)?;
 
     let mut count = 0;

@@ -307,6 +307,13 @@ fn timestamp_name(batch: &Batch<'_>) -> &'static str {
     }
 }
 
+/// Two consecutive records whose offsets are not adjacent.
+#[derive(Clone, Copy)]
+struct OffsetGap {
+    before: Offset,
+    after: Offset,
+}
+
 /// Checks the order of batches and records: offsets must ascend, but may have gaps.
 struct OffsetOrderCheck {
     /// The last offset of the previous batch; initially the segment's base offset minus one.
@@ -315,7 +322,7 @@ struct OffsetOrderCheck {
     last: Option<Offset>,
     first: Option<Offset>,
     gaps: u64,
-    first_gap: Option<(Offset, Offset)>,
+    first_gap: Option<OffsetGap>,
 }
 
 impl OffsetOrderCheck {
@@ -353,14 +360,14 @@ impl OffsetOrderCheck {
     fn note_gap_before(&mut self, next: Offset) {
         if let Some(last) = self.last.filter(|last| next > last + 1) {
             self.gaps += 1;
-            self.first_gap = self.first_gap.or(Some((last, next)));
+            self.first_gap = self.first_gap.or(Some(OffsetGap { before: last, after: next }));
         }
     }
 
     fn finish(&self, findings: &mut Findings) {
-        if let Some((before, next)) = self.first_gap {
+        if let Some(OffsetGap { before, after }) = self.first_gap {
             findings.notes.push(format!(
-                "offset {before} is followed by {next} ({} in all, as compaction leaves them)",
+                "offset {before} is followed by {after} ({} in all, as compaction leaves them)",
                 counted(self.gaps, "gap", "gaps")
             ));
         }

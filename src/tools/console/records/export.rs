@@ -81,7 +81,7 @@ pub(crate) async fn get(
     // filter.
     search.text.get_or_insert_default();
 
-    let (reader, next_group_start) = Export::reader(&console, &topic, &search).await?;
+    let GroupReader { reader, next_group_start } = Export::reader(&console, &topic, &search).await?;
     let export = Export { console, topic, search, format, is_decoded, reader, next_group_start };
 
     let (content_type, extension, headings) = match format {
@@ -99,12 +99,15 @@ pub(crate) async fn get(
     Ok(([(CONTENT_TYPE, content_type.to_owned()), (CONTENT_DISPOSITION, disposition)], body).into_response())
 }
 
+/// A reader for one group of partitions.
+struct GroupReader {
+    reader: Reader,
+    /// The first partition of the next group, if there is one.
+    next_group_start: Option<i32>,
+}
+
 impl Export {
-    async fn reader(
-        console: &Console,
-        topic: &CachedTopicMetadata,
-        search: &Search,
-    ) -> Result<(Reader, Option<i32>), Problem> {
+    async fn reader(console: &Console, topic: &CachedTopicMetadata, search: &Search) -> Result<GroupReader, Problem> {
         let plan = Plan::new(console, topic, search).await?;
         if let Some(partition) = plan.unavailable.first() {
             let message =
@@ -114,7 +117,7 @@ impl Export {
 
         let filter = Filter::new(search, &topic.name, console.catalog())?;
         let reader = Reader::new(console, topic, plan.order, filter, UNTRUNCATED, plan.scans);
-        Ok((reader, plan.next_group_start))
+        Ok(GroupReader { reader, next_group_start: plan.next_group_start })
     }
 
     /// Returns the next chunk of lines, or `None` at the end.
@@ -133,7 +136,9 @@ impl Export {
             // Partitions are read in groups. This group is exhausted, so continue with the next one, if any.
             let Some(next_group) = self.next_group_start else { return Ok(None) };
             self.search.next = Some(Cursor { positions: Vec::new(), next_group_start: Some(next_group) }.to_string());
-            (self.reader, self.next_group_start) = Export::reader(&self.console, &self.topic, &self.search).await?;
+            let group = Export::reader(&self.console, &self.topic, &self.search).await?;
+            self.reader = group.reader;
+            self.next_group_start = group.next_group_start;
         }
     }
 }

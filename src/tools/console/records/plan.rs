@@ -44,7 +44,7 @@ impl Plan {
         let cursor: Option<Cursor> =
             search.next.as_ref().map(|next| next.parse()).transpose().map_err(Problem::invalid)?;
         let partitioner = console.admin().network().config().partitioner;
-        let (partitions, key_partition) = partitions(search, cursor.as_ref(), topic, partitioner)?;
+        let SearchedPartitions { partitions, key_partition } = partitions(search, cursor.as_ref(), topic, partitioner)?;
 
         let at = match (search.start, search.at) {
             (Start::Offset | Start::Time, None) => {
@@ -68,7 +68,7 @@ impl Plan {
 
         // At most `MAX_PARTITIONS` are read at a time. A filter must see all partitions, so it reads them group by
         // group. Browsing reads only those whose records are nearest to the start position.
-        let (partitions, next_group_start) = if is_filtered || partitions.len() <= MAX_PARTITIONS {
+        let PartitionGroup { partitions, next_group_start } = if is_filtered || partitions.len() <= MAX_PARTITIONS {
             group(partitions, cursor.as_ref())
         } else {
             let timestamp = match search.start {
@@ -78,7 +78,8 @@ impl Plan {
             };
             let nearest = nearest(look_up(&partitions, timestamp).await, timestamp == MAX_TIMESTAMP);
             // No candidates: all partitions are empty, or the brokers are too old to support `MAX_TIMESTAMP`.
-            (if nearest.is_empty() { partitions[..MAX_PARTITIONS].to_vec() } else { nearest }, None)
+            let partitions = if nearest.is_empty() { partitions[..MAX_PARTITIONS].to_vec() } else { nearest };
+            PartitionGroup { partitions, next_group_start: None }
         };
 
         let cursor_positions: HashMap<i32, Offset> = cursor.into_iter().flat_map(|cursor| cursor.positions).collect();
@@ -121,13 +122,19 @@ impl Plan {
     }
 }
 
-/// Returns the partitions to search, and the key's partition if the search is restricted to it.
+struct SearchedPartitions {
+    partitions: Vec<i32>,
+    /// The key's partition, if the search is restricted to it.
+    key_partition: Option<i32>,
+}
+
+/// Returns the partitions to search.
 fn partitions(
     search: &Search,
     cursor: Option<&Cursor>,
     topic: &CachedTopicMetadata,
     partitioner: Partitioner,
-) -> Result<(Vec<i32>, Option<i32>), Problem> {
+) -> Result<SearchedPartitions, Problem> {
     let count = i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
     let key_partition = match (&search.key, search.partition) {
         (Some(key), None) if !search.everywhere.unwrap_or(false) => {
@@ -151,17 +158,27 @@ fn partitions(
         (_, Some(index)) => vec![index],
         (_, None) => (0..count).collect(),
     };
-    Ok((partitions, key_partition))
+    Ok(SearchedPartitions { partitions, key_partition })
 }
 
-/// Returns the next group of partitions to read together, and the first partition of the group after it.
-fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> (Vec<i32>, Option<i32>) {
+/// Partitions that are read together.
+#[derive(Debug, PartialEq, Eq)]
+struct PartitionGroup {
+    partitions: Vec<i32>,
+    /// The first partition of the next group, if there is one.
+    next_group_start: Option<i32>,
+}
+
+/// Returns the next group of partitions to read.
+fn group(mut partitions: Vec<i32>, cursor: Option<&Cursor>) -> PartitionGroup {
     match cursor {
-        Some(cursor) if !cursor.positions.is_empty() => (partitions, cursor.next_group_start),
+        Some(cursor) if !cursor.positions.is_empty() => {
+            PartitionGroup { partitions, next_group_start: cursor.next_group_start }
+        }
         _ => {
-            let rest = partitions.get(MAX_PARTITIONS).copied();
+            let next_group_start = partitions.get(MAX_PARTITIONS).copied();
             partitions.truncate(MAX_PARTITIONS);
-            (partitions, rest)
+            PartitionGroup { partitions, next_group_start }
         }
     }
 }
@@ -188,10 +205,11 @@ mod tests {
     #[test]
     fn partition_groups_advance_until_the_last_group() {
         let all: Vec<i32> = (0..100).collect();
-        assert_eq!(group(all.clone(), None), (all[..64].to_vec(), Some(64)));
+        let expected = |partitions, next_group_start| PartitionGroup { partitions, next_group_start };
+        assert_eq!(group(all.clone(), None), expected(all[..64].to_vec(), Some(64)));
         let cursor = |text: &str| Some(text.parse::<Cursor>().unwrap());
-        assert_eq!(group(vec![3], cursor("3:7;64").as_ref()), (vec![3], Some(64)));
-        assert_eq!(group(all[64..].to_vec(), cursor(";64").as_ref()), (all[64..].to_vec(), None));
+        assert_eq!(group(vec![3], cursor("3:7;64").as_ref()), expected(vec![3], Some(64)));
+        assert_eq!(group(all[64..].to_vec(), cursor(";64").as_ref()), expected(all[64..].to_vec(), None));
     }
 
     #[test]

@@ -126,9 +126,14 @@ impl Record {
     }
 }
 
+/// A key or value that was decoded into JSON.
+struct Decoded {
+    data: Data,
+    schema_name: String,
+}
+
 impl Encoded {
-    /// Decodes the data into JSON, and returns it with the name of its schema. Returns `None` if the data references no
-    /// schema.
+    /// Decodes the data into JSON. Returns `None` if the data references no schema.
     ///
     /// # Errors
     /// Returns a message if the schema cannot be fetched or does not match the data.
@@ -137,7 +142,7 @@ impl Encoded {
         registry: &RegistryClient,
         subject: &str,
         limits: TruncationLimits,
-    ) -> Result<Option<(Data, String)>, String> {
+    ) -> Result<Option<Decoded>, String> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
         let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
 
@@ -151,7 +156,7 @@ impl Encoded {
 
         let data = Data::new(text.as_bytes(), limits.bytes);
         let size = if data.is_cut { data.size } else { self.bytes.len() };
-        Ok(Some((Data { size, ..data }, key.to_string())))
+        Ok(Some(Decoded { data: Data { size, ..data }, schema_name: key.to_string() }))
     }
 }
 
@@ -162,17 +167,17 @@ pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &Regis
     let value_subject = format!("{topic}-value");
     for record in records {
         if let Some(encoded) = record.encoded_key.take()
-            && let Ok(Some((data, schema))) = encoded.decode(registry, &key_subject, limits).await
+            && let Ok(Some(Decoded { data, schema_name })) = encoded.decode(registry, &key_subject, limits).await
         {
             record.key = Some(data);
-            record.key_schema = Some(schema);
+            record.key_schema = Some(schema_name);
         }
 
         let Some(encoded) = record.encoded.take() else { continue };
         match encoded.decode(registry, &value_subject, limits).await {
-            Ok(Some((data, schema))) => {
+            Ok(Some(Decoded { data, schema_name })) => {
                 record.value = Some(data);
-                record.schema = Some(schema);
+                record.schema = Some(schema_name);
             }
             Ok(None) => {}
             Err(problem) => record.problem = Some(problem),
