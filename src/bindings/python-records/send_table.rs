@@ -106,12 +106,19 @@ enum Rows {
     Objects(Py<PyAny>, TableSpec, SchemaType),
 }
 
+/// The encoded values of rows that were given as objects.
+struct ObjectValues {
+    encoded: EncodedValues,
+    /// Whether the values include the timestamp column as a field.
+    has_timestamp: bool,
+}
+
 /// A table's Arrow batches, and the mapping of their columns to record fields.
 struct Read {
     batches: InputBatches,
     options: ArrowProduceOptions,
-    /// If the rows were objects: their encoded values, and whether the values include the timestamp column as a field.
-    values: Option<(EncodedValues, bool)>,
+    /// Set if the rows were objects.
+    values: Option<ObjectValues>,
 }
 
 impl Read {
@@ -281,7 +288,7 @@ impl Table {
                 Python::attach(|py| {
                     let rows = rows.into_bound(py);
                     if let Some(latest) = latest
-                        && let Some(read) = encode_object_rows(&rows, &spec, &latest, TypeCoercion::SchemaOrigin)?
+                        && let Some(read) = encode_object_rows(&rows, &spec, &latest, TypeCoercion::AsInferred)?
                     {
                         schemas[1] = Schema::Declared(latest);
                         return Ok(read);
@@ -311,8 +318,8 @@ impl Table {
         }
 
         let mut plan = ArrowProducePlan::declared(&columns, &options, declared.clone())?;
-        if let Some((values, has_timestamp)) = values {
-            plan = plan.with_values(values, has_timestamp);
+        if let Some(ObjectValues { encoded, has_timestamp }) = values {
+            plan = plan.with_values(encoded, has_timestamp);
         }
         for (schema, is_key) in declared.iter().zip([true, false]) {
             if let Some(schema) = schema
@@ -383,7 +390,7 @@ fn rows_for_schema(
             }
             // Unlike with plain JSON, each object in a column keeps its own type.
             (if declared.is_json() { "json-schema" } else { "avro" }).clone_into(&mut spec.format);
-            let read = if is_list { encode_object_rows(data, spec, declared, TypeCoercion::Exact)? } else { None };
+            let read = if is_list { encode_object_rows(data, spec, declared, TypeCoercion::Lossless)? } else { None };
             read.map(Rows::Read)
         }
         Schema::OfTopic(kind)
@@ -550,7 +557,7 @@ fn encode_object_rows(
 
     let other_field_columns = Vec::from_iter(other_fields_spec.options.used());
     let dropped_columns = Vec::from_iter(mapping.used());
-    let is_declared = coercion == TypeCoercion::Exact;
+    let is_declared = coercion == TypeCoercion::Lossless;
     let retained_columns = if is_declared { declared.fields().unwrap_or_default() } else { Vec::new() };
     let is_single_column = matches!(mapping.value, KeyOrValueColumnMapping::Column(_));
     // Separate each row's value from the cells for the other record fields. The value omits `dropped_columns`, except
@@ -584,7 +591,7 @@ fn encode_object_rows(
     let is_in_value = |name: &String| {
         mapping.keeps_timestamp || mapping.value.names().contains(name) || retained_columns.contains(name)
     };
-    let encoded = Some((encoded, mapping.timestamp.as_ref().is_some_and(is_in_value)));
+    let encoded = Some(ObjectValues { encoded, has_timestamp: mapping.timestamp.as_ref().is_some_and(is_in_value) });
     if !other_field_columns.is_empty() {
         return Ok(Some(Read { values: encoded, ..Read::new(&other_cells, &other_fields_spec)? }));
     }
@@ -608,7 +615,8 @@ pub(crate) fn _first_misfit(
     let mut batches = arrow_input::read(table)?;
     let options = ArrowProduceOptions { value: KeyOrValueColumnMapping::Rest, ..ArrowProduceOptions::default() };
     let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, Some(declared)]).map_err(error)?;
-    plan.first_misfit(&mut batches).map_err(error)
+    let misfit = plan.first_misfit(&mut batches).map_err(error)?;
+    Ok(misfit.map(|row| (row.index, row.reason)))
 }
 
 /// Builds the `SentTable` result. Like `flush`, this also logs failed rows, because the application may ignore the
@@ -629,7 +637,7 @@ fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult
     }
 
     let rows: u64 = report.written.values().map(|written| written.count).sum();
-    let failed = report.failed.into_iter().map(|(row, error)| (row, errors::client(error).into_value(py)));
+    let failed = report.failed.into_iter().map(|failed| (failed.number, errors::client(failed.error).into_value(py)));
     names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
 }
 

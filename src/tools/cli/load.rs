@@ -15,7 +15,7 @@ use clap::{Args, ValueEnum};
 use strandline_admin::Admin;
 use strandline_admin::retention::LOOKUP_TIMEOUT;
 use strandline_client::ConnectionFactory;
-use strandline_client::producer::{BulkProducer, Producer};
+use strandline_client::producer::{BulkProducer, FailedRecord, Producer};
 use strandline_codecs::declared::DeclaredSchema;
 use strandline_columns::encoder::{JSON, is_uuid};
 use strandline_columns::types::flat;
@@ -25,7 +25,7 @@ use strandline_config::ConfigScope;
 use strandline_load::csv::DecimalSeparator;
 use strandline_load::{self as files, Csv, CsvOptions, InputFile, RecordBatches, Utf8Reader, lines, text};
 use strandline_scan::plan::{KeyOrValueColumnMapping, with_key};
-use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer};
+use strandline_scan::{ArrowProduceOptions, ArrowProducePlan, ArrowTableProducer, UnencodableRow};
 
 use super::Failure;
 use super::connect::{self, Connect};
@@ -161,7 +161,8 @@ impl Load {
             }
             Format::Jsonl => {
                 let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
-                let rows = count_rows(lines::records(Box::new(source), None, false));
+                let drops_key = false;
+                let rows = count_rows(lines::records(Box::new(source), None, drops_key));
                 let rows = rows.map_err(|error| file_error(arrow_error_message(&error)))?;
                 self.send_text(&mut file, None, rows as u64, declared, status)
             }
@@ -324,8 +325,8 @@ impl Load {
         let (batches, options) = rows;
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
-        let Some((row, problem)) = plan.first_misfit(&mut batches)? else { return Ok(()) };
-        Err(Failure::Message(format!("{}: record {}: {problem}; nothing was sent", self.file.display(), row + 1)))
+        let Some(UnencodableRow { index, reason }) = plan.first_misfit(&mut batches)? else { return Ok(()) };
+        Err(Failure::Message(format!("{}: record {}: {reason}; nothing was sent", self.file.display(), index + 1)))
     }
 
     /// Checks the `--timestamp` column, and returns its oldest value.
@@ -407,9 +408,9 @@ impl Load {
             output.flush()?;
             match report.first_cause() {
                 None => Ok(()),
-                Some((row, error)) => {
+                Some(FailedRecord { number, error }) => {
                     // Row numbers in messages start at 1.
-                    let row = row + 1;
+                    let row = number + 1;
                     let failed = report.failed.len();
                     Err(Failure::Message(format!(
                         "{failed} records were not written; the first is number {row}: {error}"

@@ -39,11 +39,15 @@ impl Lags {
         let mut ranges: Vec<OffsetRange> = Vec::new();
         for group in groups {
             for (name, committed) in group.committed.iter().filter(|(name, _)| group.share_lag(name).is_none()) {
-                ranges.extend(ends.get(name).map(|end| (name.clone(), committed.offset, *end)));
+                ranges.extend(ends.get(name).map(|end| OffsetRange {
+                    partition: name.clone(),
+                    start: committed.offset,
+                    end: *end,
+                }));
             }
         }
         let counts = console.admin().count_records(&ranges, OPTIONAL_TIMEOUT).await;
-        Lags(ranges.into_iter().map(|(name, start, _)| (name, start)).zip(counts).collect())
+        Lags(ranges.into_iter().map(|range| (range.partition, range.start)).zip(counts).collect())
     }
 
     /// Returns a group's lag in a partition, or `None` if the committed offset or the end offset is unknown.
@@ -61,7 +65,7 @@ impl Lags {
 pub(super) async fn behind(
     console: &Console,
     positions: Vec<(TopicPartition, Offset)>,
-) -> HashMap<(String, i32), Timestamp> {
+) -> HashMap<TopicPartition, Timestamp> {
     let queries: Vec<_> = positions.iter().map(|(name, _)| (name.clone(), MAX_TIMESTAMP)).collect();
     let newest =
         console.admin().list_offsets_best_effort(&queries, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT).await;
@@ -88,7 +92,7 @@ pub(super) async fn behind(
 
         let FetchRange { partition: name, start, .. } = &ranges[index];
         if let Some(next) = chunk.ok().and_then(|chunk| timestamp(&chunk.batches, *start)) {
-            behind.insert((name.topic.clone(), name.partition), (newest[name].timestamp - next).max(0));
+            behind.insert(name.clone(), (newest[name].timestamp - next).max(0));
         }
     }
 }
