@@ -152,11 +152,18 @@ pub struct ManualClock {
     guard_count: watch::Sender<usize>,
 }
 
+/// Orders sleepers by deadline, and then by the order in which they began to sleep.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct SleeperKey {
+    deadline: Duration,
+    id: u64,
+}
+
 #[derive(Debug)]
 struct ManualClockState {
     start: Timestamp,
     elapsed: Duration,
-    sleepers: BTreeMap<(Duration, u64), oneshot::Sender<ClockWorkGuard>>,
+    sleepers: BTreeMap<SleeperKey, oneshot::Sender<ClockWorkGuard>>,
     next_sleeper_id: u64,
 }
 
@@ -174,7 +181,7 @@ impl ManualClock {
     pub fn advance(&self, duration: Duration) {
         let mut state = self.state.lock();
         state.elapsed += duration;
-        let after = (state.elapsed + Duration::from_nanos(1), 0);
+        let after = SleeperKey { deadline: state.elapsed + Duration::from_nanos(1), id: 0 };
         let later = state.sleepers.split_off(&after);
         let due = std::mem::replace(&mut state.sleepers, later);
         drop(state);
@@ -230,8 +237,8 @@ impl Clock for ManualClock {
         }
 
         let (sender, receiver) = oneshot::channel();
-        // A deadline that saturates is never due. The id orders sleepers that have the same deadline.
-        let key = (state.elapsed.saturating_add(duration), state.next_sleeper_id);
+        // A deadline that saturates is never due.
+        let key = SleeperKey { deadline: state.elapsed.saturating_add(duration), id: state.next_sleeper_id };
         state.next_sleeper_id += 1;
         state.sleepers.insert(key, sender);
 

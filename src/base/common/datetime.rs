@@ -13,7 +13,7 @@ pub fn parse(text: &str) -> Option<Timestamp> {
     if let Ok(millis) = text.parse() {
         return Some(millis);
     }
-    Timestamp::try_from(parse_iso(text)?.0.div_euclid(1_000_000)).ok()
+    Timestamp::try_from(parse_iso(text)?.nanos.div_euclid(1_000_000)).ok()
 }
 
 /// Parses a timestamp from a record field as microseconds since 1970, rounded down.
@@ -30,7 +30,7 @@ pub fn parse_micros(text: &str) -> Option<i64> {
     if (1..=15).contains(&whole.len()) && whole.bytes().chain(fraction.bytes()).all(|byte| byte.is_ascii_digit()) {
         return Some(text.parse::<f64>().ok()?.floor() as i64 * 1_000);
     }
-    i64::try_from(parse_iso(text)?.0.div_euclid(1_000)).ok()
+    i64::try_from(parse_iso(text)?.nanos.div_euclid(1_000)).ok()
 }
 
 /// Parses an ISO 8601 timestamp as nanoseconds since 1970.
@@ -39,11 +39,17 @@ pub fn parse_micros(text: &str) -> Option<i64> {
 /// `+0200`, `+02`), which defaults to UTC. Colons may be omitted, and so may the date's dashes if a time follows.
 /// Returns `None` for any other input, and for sub-nanosecond precision.
 pub fn parse_nanos(text: &str) -> Option<i128> {
-    parse_iso(text).and_then(|(nanos, is_exact)| is_exact.then_some(nanos))
+    parse_iso(text).and_then(|instant| instant.is_exact.then_some(instant.nanos))
 }
 
-/// Returns the nanoseconds since 1970, rounded down, and whether they are exact.
-fn parse_iso(text: &str) -> Option<(i128, bool)> {
+struct ParsedInstant {
+    /// The nanoseconds since 1970, rounded down.
+    nanos: i128,
+    /// Whether the rounding lost no digits.
+    is_exact: bool,
+}
+
+fn parse_iso(text: &str) -> Option<ParsedInstant> {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
     let field_ranges = match date.as_bytes() {
         [_, _, _, _, b'-', _, _, b'-', _, _] => [0..4, 5..7, 8..10],
@@ -54,16 +60,23 @@ fn parse_iso(text: &str) -> Option<(i128, bool)> {
     let [year, month, day] = field_ranges.map(|range| digits(date.get(range.clone())?, range.len()));
     let day = NaiveDate::from_ymd_opt(year? as i32, month? as u32, day? as u32)?;
 
-    let (seconds, fraction) = if time.is_empty() { (0, "") } else { parse_time(time)? };
+    let TimeOfDay { seconds, fraction } = if time.is_empty() { TimeOfDay::default() } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     // Pad or truncate the fraction to nine digits, which makes it a number of nanoseconds.
     let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
     let is_exact = fraction.trim_end_matches('0').len() <= 9;
-    Some((i128::from(seconds) * NANOS_PER_SECOND + nanos, is_exact))
+    Some(ParsedInstant { nanos: i128::from(seconds) * NANOS_PER_SECOND + nanos, is_exact })
 }
 
-/// Returns the seconds since midnight UTC, and the fractional digits.
-fn parse_time(text: &str) -> Option<(i64, &str)> {
+#[derive(Default)]
+struct TimeOfDay<'a> {
+    /// The seconds since midnight UTC.
+    seconds: i64,
+    /// The digits after the decimal separator.
+    fraction: &'a str,
+}
+
+fn parse_time(text: &str) -> Option<TimeOfDay<'_>> {
     let mut parts = [0; 3];
     let mut count = 0;
     let mut rest = text;
@@ -88,7 +101,7 @@ fn parse_time(text: &str) -> Option<(i64, &str)> {
 
     let [hour, minute, second] = parts;
     let offset_minutes = parse_zone(zone.trim_start())?;
-    Some(((hour * 60 + minute - offset_minutes) * 60 + second, fraction))
+    Some(TimeOfDay { seconds: (hour * 60 + minute - offset_minutes) * 60 + second, fraction })
 }
 
 /// Parses a time zone designator into its offset from UTC, in minutes. An empty designator means UTC.

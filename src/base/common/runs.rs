@@ -7,8 +7,15 @@ use super::ids::Offset;
 /// A map from offsets to values. Consecutive offsets with the same value are stored as a single run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct OffsetRangeMap<T> {
-    /// Maps each run's first offset to its last offset and value.
-    runs: BTreeMap<Offset, (Offset, T)>,
+    /// The runs, by first offset.
+    runs: BTreeMap<Offset, StoredRun<T>>,
+}
+
+/// An [`OffsetRun`] without its first offset, which is its key in the map.
+#[derive(Debug, Clone, PartialEq)]
+struct StoredRun<T> {
+    last: Offset,
+    value: T,
 }
 
 /// A run of consecutive offsets with the same value.
@@ -41,14 +48,22 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
 
     /// Returns the first run.
     pub fn first(&self) -> Option<OffsetRun<&T>> {
-        self.runs.first_key_value().map(|(first, (last, value))| OffsetRun { first: *first, last: *last, value })
+        self.runs.first_key_value().map(|(first, StoredRun { last, value })| OffsetRun {
+            first: *first,
+            last: *last,
+            value,
+        })
     }
 
     /// Returns the runs that end at or after `offset`, in offset order.
     pub fn from(&self, offset: Offset) -> impl Iterator<Item = OffsetRun<&T>> {
-        let begins = self.runs.range(..=offset).next_back().filter(|(_, (last, _))| *last >= offset);
+        let begins = self.runs.range(..=offset).next_back().filter(|(_, run)| run.last >= offset);
         let begin = begins.map_or(offset, |(first, _)| *first);
-        self.runs.range(begin..).map(|(first, (last, value))| OffsetRun { first: *first, last: *last, value })
+        self.runs.range(begin..).map(|(first, StoredRun { last, value })| OffsetRun {
+            first: *first,
+            last: *last,
+            value,
+        })
     }
 
     /// Returns the runs that overlap `first..=last`, clipped to that range.
@@ -66,7 +81,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         self.split_at(last + 1);
         let covered: Vec<Offset> = self.runs.range(first..=last).map(|(first, _)| *first).collect();
         covered.iter().for_each(|run| drop(self.runs.remove(run)));
-        self.runs.insert(first, (last, value));
+        self.runs.insert(first, StoredRun { last, value });
         self.join(first, last);
     }
 
@@ -77,7 +92,7 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
         }
         self.split_at(first);
         self.split_at(last + 1);
-        for (first, (last, value)) in self.runs.range_mut(first..=last) {
+        for (first, StoredRun { last, value }) in self.runs.range_mut(first..=last) {
             change(OffsetRun { first: *first, last: *last, value });
         }
         self.join(first, last);
@@ -106,9 +121,9 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
 
     /// Splits the run that contains `offset`, so that a run starts there.
     fn split_at(&mut self, offset: Offset) {
-        let Some((_, (last, value))) = self.runs.range_mut(..offset).next_back() else { return };
+        let Some((_, StoredRun { last, value })) = self.runs.range_mut(..offset).next_back() else { return };
         if *last >= offset {
-            let rest = (*last, value.clone());
+            let rest = StoredRun { last: *last, value: value.clone() };
             *last = offset - 1;
             self.runs.insert(offset, rest);
         }
@@ -121,15 +136,15 @@ impl<T: Clone + PartialEq> OffsetRangeMap<T> {
             return;
         };
 
-        while let (Some((end, value)), Some((next_start, (next_end, next_value)))) =
+        while let (Some(run), Some((next_start, next_run))) =
             (self.runs.get(&run_start), self.runs.range(run_start + 1..).next())
         {
             let next_start = *next_start;
-            let next_end = *next_end;
-            if next_start == end + 1 && next_value == value {
+            let next_end = next_run.last;
+            if next_start == run.last + 1 && next_run.value == run.value {
                 self.runs.remove(&next_start);
-                if let Some((end, _)) = self.runs.get_mut(&run_start) {
-                    *end = next_end;
+                if let Some(run) = self.runs.get_mut(&run_start) {
+                    run.last = next_end;
                 }
             } else if next_start > last {
                 return;

@@ -52,12 +52,19 @@ pub fn config_text(key: &str, text: &str) -> String {
     millis(text).and_then(|millis| in_unit_of(key, millis)).or_else(size).unwrap_or_else(|| text.to_owned())
 }
 
-/// Splits text into its first number, the unit after that number, and the rest.
-fn term(text: &str) -> Option<(f64, &str, &str)> {
+/// A number with its unit, and the text that follows.
+struct Term<'a> {
+    number: f64,
+    unit: &'a str,
+    rest: &'a str,
+}
+
+/// Parses the first term of `text`.
+fn term(text: &str) -> Option<Term<'_>> {
     let (number, rest) = text.split_at(text.find(|letter: char| !letter.is_ascii_digit() && letter != '.')?);
     let rest = rest.trim_start();
     let (unit, rest) = rest.split_at(rest.find(|letter: char| !letter.is_alphabetic()).unwrap_or(rest.len()));
-    Some((number.parse().ok()?, unit, rest.trim_start()))
+    Some(Term { number: number.parse().ok()?, unit, rest: rest.trim_start() })
 }
 
 /// Parses a duration such as "5s", "1min", "2 hours", "1h30m" or "PT5S" to milliseconds; `None` for other text.
@@ -69,7 +76,7 @@ pub fn millis(text: &str) -> Option<f64> {
 
     let mut total = 0.0;
     loop {
-        let (number, unit, after) = term(rest)?;
+        let Term { number, unit, rest: after } = term(rest)?;
         // In pandas these are months.
         if matches!(unit, "M" | "MS") {
             return None;
@@ -86,7 +93,7 @@ pub fn millis(text: &str) -> Option<f64> {
 
 /// Parses a size such as "500kB", "512M" or "1.5 GiB" to bytes; `None` for other text.
 pub fn bytes(text: &str) -> Option<i64> {
-    let (number, unit, rest) = term(text.trim())?;
+    let Term { number, unit, rest } = term(text.trim())?;
     let (_, factor) = SIZES.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit))?;
     rest.is_empty().then(|| (number * *factor as f64).round() as i64)
 }

@@ -41,7 +41,7 @@ pub fn only_one_broker(url: &str) -> String {
 /// Checks that a broker whose data directory is in an object store is the only node of its cluster.
 pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     let url = url(values)?;
-    let has_voters = listener::voters(values).ok()?.iter().any(|(id, ..)| *id != rules::node_id(values));
+    let has_voters = listener::voters(values).ok()?.iter().any(|voter| voter.id != rules::node_id(values));
     let has_servers = !listener::bootstrap_servers(values).ok()?.is_empty();
     let has_others = has_voters || has_servers && listener::names_itself_alone(values).ok()?.is_none();
     (has_others || !listener::has_role(values, "broker")).then(|| only_one_broker(&url))

@@ -210,17 +210,26 @@ fn http_service_listener(values: &ConfigValues, key: Key<Option<Text>>) -> Resul
     Ok(Some(ListenerSpec { endpoint, role: ListenerRole::Client, protocol }))
 }
 
-/// Returns the voters in `controller.quorum.voters`: id and address.
-pub fn voters(values: &ConfigValues) -> Result<Vec<(i32, HostPort)>, ListenerError> {
+/// An entry of `controller.quorum.voters`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ConfiguredVoter {
+    /// The voter's node ID.
+    pub id: i32,
+    /// The address of the voter's controller listener.
+    pub address: HostPort,
+}
+
+/// Returns the voters in `controller.quorum.voters`.
+pub fn voters(values: &ConfigValues) -> Result<Vec<ConfiguredVoter>, ListenerError> {
     values.get(broker::CONTROLLER_QUORUM_VOTERS).iter().map(|text| voter(text)).collect()
 }
 
-fn voter(text: &str) -> Result<(i32, HostPort), ListenerError> {
+fn voter(text: &str) -> Result<ConfiguredVoter, ListenerError> {
     let expected = "it must be id@host:port, as in 1@localhost:9093";
     let invalid = || ListenerError(format!("controller.quorum.voters contains {text}: {expected}"));
     let (id, at) = text.split_once('@').ok_or_else(invalid)?;
     match (id.parse(), HostPort::parse(at)) {
-        (Ok(id), Some(address)) if id >= 0 => Ok((id, address)),
+        (Ok(id), Some(address)) if id >= 0 => Ok(ConfiguredVoter { id, address }),
         _ => Err(invalid()),
     }
 }

@@ -21,10 +21,20 @@ pub fn is_of_listener(scope: ConfigScope, name: &str) -> bool {
     scope == ConfigScope::Broker && name.starts_with(PREFIX)
 }
 
-/// Finds the key at the end of a per-listener name. Returns the position of the preceding dot, and the key's
-/// definition.
-pub(super) fn find_prefixed(scope: ConfigScope, name: &str) -> Option<(usize, &'static KeyDef)> {
-    let inner = |at: usize| find(scope, &name[at + 1..]).filter(|def| is_per_listener(def.name)).map(|def| (at, def));
+/// The key at the end of a per-listener name.
+pub(super) struct PrefixedKey {
+    /// The position of the dot before the key.
+    pub(super) prefix_len: usize,
+    pub(super) def: &'static KeyDef,
+}
+
+/// Finds the key at the end of a per-listener name.
+pub(super) fn find_prefixed(scope: ConfigScope, name: &str) -> Option<PrefixedKey> {
+    let inner = |at: usize| {
+        find(scope, &name[at + 1..])
+            .filter(|def| is_per_listener(def.name))
+            .map(|def| PrefixedKey { prefix_len: at, def })
+    };
     // The listener name may itself contain dots.
     name.match_indices('.').skip(2).find_map(|(at, _)| inner(at))
 }
@@ -45,7 +55,7 @@ pub(super) fn add(
     name: &str,
     text: &str,
 ) -> Result<(), ConfigError> {
-    let Some((prefix_len, def)) = find_prefixed(owner.scope, name) else {
+    let Some(PrefixedKey { prefix_len, def }) = find_prefixed(owner.scope, name) else {
         return Err(ConfigError::Unknown { owner: owner.clone(), name: name.to_owned(), nearest: None });
     };
     let (_, value) = check(owner, def.name, text)?;

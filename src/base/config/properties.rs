@@ -21,9 +21,9 @@ pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
 
     // Decode as Latin-1, which cannot fail, to find non-ASCII bytes outside comments.
     let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
-    if let Some((line, _)) = logical_lines(&text).into_iter().find(|(_, logical)| !logical.is_ascii()) {
+    if let Some(line) = logical_lines(&text).into_iter().find(|line| !line.text.is_ascii()) {
         let message = "non-ASCII character in an unknown encoding: save the file as UTF-8";
-        return Err(ConfigError::Syntax { line, message: message.to_owned() });
+        return Err(ConfigError::Syntax { line: line.number, message: message.to_owned() });
     }
     parse(&text)
 }
@@ -49,9 +49,9 @@ pub fn utf16(bytes: &[u8]) -> Option<String> {
 /// Returns the keys and values of a file in order. If a key occurs twice, the last value applies.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
     let mut pairs: Vec<(String, String)> = Vec::new();
-    for (line, logical) in logical_lines(text) {
+    for LogicalLine { number: line, text: logical } in logical_lines(text) {
         let chars: Vec<char> = logical.chars().collect();
-        let (key_end, value_start) = split_at_separator(&chars);
+        let Separator { key_end, value_start } = find_separator(&chars);
         let key = unescape(&chars[..key_end], line)?;
         let value = unescape(&chars[value_start..], line)?;
         if key.is_empty() {
@@ -63,10 +63,17 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, ConfigError> {
     Ok(pairs)
 }
 
-/// Returns the lines that are not blank or comments, with continuations joined. Each has the number of its first line.
-fn logical_lines(text: &str) -> Vec<(usize, String)> {
+/// A line with its continuations joined.
+struct LogicalLine {
+    /// The number of its first line in the file.
+    number: usize,
+    text: String,
+}
+
+/// Returns the lines that are not blank or comments.
+fn logical_lines(text: &str) -> Vec<LogicalLine> {
     let mut lines = Vec::new();
-    let mut continued: Option<(usize, String)> = None;
+    let mut continued: Option<LogicalLine> = None;
     let text = text.strip_prefix('\u{feff}').unwrap_or(text).replace("\r\n", "\n").replace('\r', "\n");
 
     for (index, line) in text.split('\n').enumerate() {
@@ -75,25 +82,30 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
             continue;
         }
 
-        let (number, mut logical) = continued.take().unwrap_or((index + 1, String::new()));
+        let mut logical = continued.take().unwrap_or(LogicalLine { number: index + 1, text: String::new() });
         let backslashes = line.len() - line.trim_end_matches('\\').len();
         // Pairs of backslashes are escapes. An unpaired one continues the line.
         if backslashes % 2 == 1 {
-            logical.push_str(&line[..line.len() - 1]);
-            continued = Some((number, logical));
+            logical.text.push_str(&line[..line.len() - 1]);
+            continued = Some(logical);
         } else {
-            logical.push_str(line);
-            lines.push((number, logical));
+            logical.text.push_str(line);
+            lines.push(logical);
         }
     }
 
     // The file ended after a backslash. The text before it is still valid.
-    lines.extend(continued.filter(|(_, logical)| !logical.is_empty()));
+    lines.extend(continued.filter(|logical| !logical.text.is_empty()));
     lines
 }
 
-/// Returns the end of the key and the start of the value.
-fn split_at_separator(chars: &[char]) -> (usize, usize) {
+/// The position of the separator between a key and its value.
+struct Separator {
+    key_end: usize,
+    value_start: usize,
+}
+
+fn find_separator(chars: &[char]) -> Separator {
     let is_blank = |c: char| matches!(c, ' ' | '\t' | '\u{c}');
     let mut end = 0;
     while end < chars.len() && !is_blank(chars[end]) && !matches!(chars[end], '=' | ':') {
@@ -108,7 +120,7 @@ fn split_at_separator(chars: &[char]) -> (usize, usize) {
         has_separator |= !is_blank(chars[start]);
         start += 1;
     }
-    (end, start)
+    Separator { key_end: end, value_start: start }
 }
 
 fn unescape(chars: &[char], line: usize) -> Result<String, ConfigError> {

@@ -161,7 +161,7 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
         Err(error) => return Some(error.0),
     };
     let id = node_id(values);
-    let is_voter = voters.iter().any(|(voter, ..)| *voter == id);
+    let is_voter = voters.iter().any(|voter| voter.id == id);
     let servers = match listener::bootstrap_servers(values) {
         Ok(servers) => servers,
         Err(error) => return Some(error.0),
@@ -185,7 +185,7 @@ fn quorum_rules(values: &ConfigValues) -> Option<String> {
         ));
     }
 
-    let is_single_node = has_role("broker") && voters.iter().all(|(voter, ..)| *voter == id) && servers.is_empty();
+    let is_single_node = has_role("broker") && voters.iter().all(|voter| voter.id == id) && servers.is_empty();
     if !is_single_node
         && has_role("controller")
         && listener::bound(values, ListenerRole::Controller).is_ok_and(|listeners| listeners.is_empty())

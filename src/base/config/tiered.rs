@@ -8,13 +8,22 @@ use super::{broker, topic};
 /// The special `local.retention.*` value that means "same as `retention.*`".
 const AS_RETENTION: i64 = -2;
 
-/// Returns the effective local retention in bytes and in milliseconds. -1 means no limit.
-pub fn local_retention(values: &ConfigValues) -> (i64, i64) {
+/// The limits on what a tiered topic keeps on local disk. -1 means no limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LocalRetentionLimits {
+    /// The size limit, in bytes.
+    pub bytes: i64,
+    /// The age limit, in milliseconds.
+    pub ms: i64,
+}
+
+/// Returns the effective local retention.
+pub fn local_retention(values: &ConfigValues) -> LocalRetentionLimits {
     let or = |local: i64, total: i64| if local == AS_RETENTION { total } else { local };
-    (
-        or(values.get(topic::LOCAL_RETENTION_BYTES), values.get(topic::RETENTION_BYTES)),
-        or(values.get(topic::LOCAL_RETENTION_MS), values.get(topic::RETENTION_MS)),
-    )
+    LocalRetentionLimits {
+        bytes: or(values.get(topic::LOCAL_RETENTION_BYTES), values.get(topic::RETENTION_BYTES)),
+        ms: or(values.get(topic::LOCAL_RETENTION_MS), values.get(topic::RETENTION_MS)),
+    }
 }
 
 /// Checks that a new topic will not inherit another topic's records, which could happen if its configs were copied from
@@ -80,12 +89,12 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
         ));
     }
 
-    let (local_bytes, local_ms) = local_retention(values);
+    let local = local_retention(values);
     let limits = [
-        ("local.retention.bytes", local_bytes, "retention.bytes", values.get(topic::RETENTION_BYTES)),
-        ("local.retention.ms", local_ms, "retention.ms", values.get(topic::RETENTION_MS)),
-        ("remote.copy.lag.bytes", values.get(topic::REMOTE_COPY_LAG_BYTES), "local.retention.bytes", local_bytes),
-        ("remote.copy.lag.ms", values.get(topic::REMOTE_COPY_LAG_MS), "local.retention.ms", local_ms),
+        ("local.retention.bytes", local.bytes, "retention.bytes", values.get(topic::RETENTION_BYTES)),
+        ("local.retention.ms", local.ms, "retention.ms", values.get(topic::RETENTION_MS)),
+        ("remote.copy.lag.bytes", values.get(topic::REMOTE_COPY_LAG_BYTES), "local.retention.bytes", local.bytes),
+        ("remote.copy.lag.ms", values.get(topic::REMOTE_COPY_LAG_MS), "local.retention.ms", local.ms),
     ];
     for (name, value, limit_name, limit) in limits {
         // A negative limit is unlimited. A local retention of -1 is unlimited too, so it exceeds any other limit.
@@ -96,7 +105,7 @@ pub(super) fn rules(values: &ConfigValues) -> Option<String> {
     }
 
     let keeps_all_locally =
-        local_bytes == values.get(topic::RETENTION_BYTES) && local_ms == values.get(topic::RETENTION_MS);
+        local.bytes == values.get(topic::RETENTION_BYTES) && local.ms == values.get(topic::RETENTION_MS);
     (values.get(topic::REMOTE_LOG_COPY_DISABLE) && !keeps_all_locally).then(|| {
         "remote.log.copy.disable is true: local.retention.ms and local.retention.bytes must be -2 or equal to retention.ms \
          and retention.bytes, because records that are not copied stay on the brokers"

@@ -372,7 +372,7 @@ impl ConfigValues {
     pub fn listener_configs(&self) -> Vec<(String, DescribedConfig)> {
         let mut described: Vec<(String, DescribedConfig)> = Vec::new();
         for ((name, source), value) in &self.listener_configs {
-            let Some((_, def)) = find_prefixed(self.owner.scope, name) else { continue };
+            let Some(def) = find_prefixed(self.owner.scope, name).map(|key| key.def) else { continue };
             let value = if def.is_sensitive() { None } else { value.text() };
             let synonym = DescribedSynonym { name: name.clone().into(), value: value.clone(), source: *source };
             // Entries are sorted by name and then by precedence, so a repeated name is an overridden value.
@@ -505,7 +505,7 @@ fn no_effect_warning(owner: &ConfigOwner, def: &KeyDef, why: &str) -> ConfigWarn
 
 /// Returns `value` in a form that is safe to display: `***` for a password or an unknown key.
 pub fn redacted<'a>(scope: ConfigScope, name: &str, value: &'a str) -> &'a str {
-    let of_listener = || find_prefixed(scope, name).map(|(_, def)| def);
+    let of_listener = || find_prefixed(scope, name).map(|key| key.def);
     match find(scope, name).or_else(of_listener) {
         Some(def) if !def.is_sensitive() => value,
         _ => "***",

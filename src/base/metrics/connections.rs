@@ -13,6 +13,17 @@ pub struct ConnectionMetrics {
     listeners: Mutex<BTreeMap<String, Arc<ListenerCounters>>>,
 }
 
+/// A snapshot of one listener's connection counters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ListenerConnectionCounts {
+    /// The listener's name.
+    pub listener: String,
+    /// The number of connections that have ever been opened.
+    pub total_opened: u64,
+    /// The number of connections that are still open.
+    pub currently_open: u64,
+}
+
 #[derive(Debug, Default)]
 struct ListenerCounters {
     opened: MonotonicCounter,
@@ -37,14 +48,14 @@ impl ConnectionMetrics {
         ConnectionCountGuard { listener }
     }
 
-    /// Returns (listener name, total connections opened, connections currently open) for each listener.
-    pub fn all(&self) -> Vec<(String, u64, u64)> {
+    /// Returns the connection counts of each listener.
+    pub fn all(&self) -> Vec<ListenerConnectionCounts> {
         let listeners = self.listeners.lock();
         let read = |(name, listener): (&String, &Arc<ListenerCounters>)| {
             // Read `closed` first, so that it can never exceed `opened`.
             let closed = listener.closed.get();
             let opened = listener.opened.get();
-            (name.clone(), opened, opened - closed)
+            ListenerConnectionCounts { listener: name.clone(), total_opened: opened, currently_open: opened - closed }
         };
         listeners.iter().map(read).collect()
     }
@@ -67,6 +78,11 @@ mod tests {
         let _second = connections.open("PLAINTEXT");
         let _other = connections.open("SSL");
         drop(first);
-        assert_eq!(connections.all(), [("PLAINTEXT".to_owned(), 2, 1), ("SSL".to_owned(), 1, 1)]);
+        let counts: Vec<_> = connections
+            .all()
+            .into_iter()
+            .map(|counts| (counts.listener, counts.total_opened, counts.currently_open))
+            .collect();
+        assert_eq!(counts, [("PLAINTEXT".to_owned(), 2, 1), ("SSL".to_owned(), 1, 1)]);
     }
 }

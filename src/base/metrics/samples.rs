@@ -20,6 +20,17 @@ const MAX_LABELS: usize = 4;
 /// The name and value of the label `le` or `quantile`.
 type BucketOrQuantileLabel = (&'static str, String);
 
+/// One output line of a summary or a histogram.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DistributionLine {
+    /// What the line appends to the metric's name, such as `_sum`.
+    pub suffix: &'static str,
+    /// The `le` or `quantile` label, if any.
+    pub label: Option<BucketOrQuantileLabel>,
+    /// The line's value.
+    pub value: f64,
+}
+
 /// The value of a metric.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Value {
@@ -27,8 +38,8 @@ pub enum Value {
     Number(f64),
     /// The value of a summary or a histogram.
     Many {
-        /// One entry per output line: the name suffix, the `le` or `quantile` label if any, and the value.
-        numbers: Vec<(&'static str, Option<BucketOrQuantileLabel>, f64)>,
+        /// The output lines.
+        lines: Vec<DistributionLine>,
     },
 }
 
@@ -56,32 +67,33 @@ impl Value {
     pub fn summary(distribution: &HistogramSnapshot) -> Value {
         let quantile = |(rank, text): (f64, &str)| {
             let found = distribution.quantile(rank)?;
-            Some(("", Some(("quantile", text.to_owned())), millis(found)))
+            Some(DistributionLine { suffix: "", label: Some(("quantile", text.to_owned())), value: millis(found) })
         };
-        let mut numbers: Vec<_> = QUANTILES.into_iter().filter_map(quantile).collect();
-        numbers.push(("_sum", None, millis(distribution.sum())));
-        numbers.push(("_count", None, distribution.count() as f64));
-        Value::Many { numbers }
+        let mut lines: Vec<_> = QUANTILES.into_iter().filter_map(quantile).collect();
+        lines.push(DistributionLine { suffix: "_sum", label: None, value: millis(distribution.sum()) });
+        lines.push(DistributionLine { suffix: "_count", label: None, value: distribution.count() as f64 });
+        Value::Many { lines }
     }
 
     /// Returns the value of a histogram in seconds.
     pub fn histogram(distribution: &HistogramSnapshot) -> Value {
         let count = distribution.count() as f64;
-        let bucket = |bound: String, count| ("_bucket", Some(("le", bound)), count);
+        let bucket =
+            |bound: String, count| DistributionLine { suffix: "_bucket", label: Some(("le", bound)), value: count };
         let bounded = BOUNDS.into_iter().map(|exponent| {
             let bound = f64::from(1 << exponent) / 1e6;
             bucket(bound.to_string(), distribution.count_below(exponent) as f64)
         });
-        let mut numbers: Vec<_> = bounded.collect();
-        numbers.push(bucket("+Inf".to_owned(), count));
-        numbers.push(("_sum", None, distribution.sum().as_secs_f64()));
-        numbers.push(("_count", None, count));
-        Value::Many { numbers }
+        let mut lines: Vec<_> = bounded.collect();
+        lines.push(bucket("+Inf".to_owned(), count));
+        lines.push(DistributionLine { suffix: "_sum", label: None, value: distribution.sum().as_secs_f64() });
+        lines.push(DistributionLine { suffix: "_count", label: None, value: count });
+        Value::Many { lines }
     }
 
     /// Returns a summary that reports only its count.
     pub fn count(count: u64) -> Value {
-        Value::Many { numbers: vec![("_count", None, count as f64)] }
+        Value::Many { lines: vec![DistributionLine { suffix: "_count", label: None, value: count as f64 }] }
     }
 }
 
@@ -195,11 +207,11 @@ impl MetricSamples {
                     let suffix = if row.kind == MetricType::Counter { "_total" } else { "" };
                     (Some(entry.line(row, suffix, None, *number)), &[][..])
                 }
-                Value::Many { numbers } => (None, &numbers[..]),
+                Value::Many { lines } => (None, &lines[..]),
             };
-            let histogram_lines = histogram_lines.iter().map(move |(suffix, extra, number)| {
-                let extra = extra.as_ref().map(|(name, value)| (*name, value.as_str()));
-                entry.line(row, suffix, extra, *number)
+            let histogram_lines = histogram_lines.iter().map(move |line| {
+                let extra = line.label.as_ref().map(|(name, value)| (*name, value.as_str()));
+                entry.line(row, line.suffix, extra, line.value)
             });
             single_line.into_iter().chain(histogram_lines)
         })

@@ -71,6 +71,15 @@ impl TopicTrafficCounters {
     }
 }
 
+/// The traffic counters to report.
+#[derive(Debug)]
+pub struct TrafficReport {
+    /// The counters of each topic with an open partition, by topic name.
+    pub open_topics: Vec<(String, Arc<TopicTrafficCounters>)>,
+    /// The sum of all topics, including closed ones.
+    pub total: TopicTrafficCounters,
+}
+
 /// The counters of all topics.
 #[derive(Debug, Default)]
 pub struct TopicMetrics {
@@ -107,13 +116,14 @@ impl TopicMetrics {
     }
 
     /// Returns the topics with an open partition, and the sum of all topics.
-    pub fn all(&self) -> (Vec<(String, Arc<TopicTrafficCounters>)>, TopicTrafficCounters) {
+    pub fn all(&self) -> TrafficReport {
         let mut open = self.by_topic.lock();
         self.remove_closed(&mut open);
         let sum = TopicTrafficCounters::default();
         sum.add_all(&self.closed_totals);
         open.values().for_each(|traffic| sum.add_all(traffic));
-        (open.iter().map(|(topic, traffic)| (topic.clone(), traffic.clone())).collect(), sum)
+        let open_topics = open.iter().map(|(topic, traffic)| (topic.clone(), traffic.clone())).collect();
+        TrafficReport { open_topics, total: sum }
     }
 }
 
@@ -129,10 +139,10 @@ mod tests {
         assert!(Arc::ptr_eq(&kept, &topics.for_topic("kept")));
         kept.add(TopicCounterKind::BytesIn, 5);
         deleted.add(TopicCounterKind::BytesIn, 7);
-        assert_eq!(topics.all().0.len(), 2);
+        assert_eq!(topics.all().open_topics.len(), 2);
         drop(deleted);
         for _ in 0..2 {
-            let (open, sum) = topics.all();
+            let TrafficReport { open_topics: open, total: sum } = topics.all();
             assert_eq!(open.iter().map(|(topic, _)| topic.as_str()).collect::<Vec<_>>(), ["kept"]);
             assert_eq!((sum.get(TopicCounterKind::BytesIn), sum.get(TopicCounterKind::BytesOut)), (12, 0));
         }
@@ -143,7 +153,7 @@ mod tests {
         let topics = TopicMetrics::default();
         (0..1_000).for_each(|number| topics.for_topic(&number.to_string()).add(TopicCounterKind::BytesIn, 1));
         assert!(topics.by_topic.lock().len() < 3);
-        assert_eq!(topics.all().1.get(TopicCounterKind::BytesIn), 1_000);
+        assert_eq!(topics.all().total.get(TopicCounterKind::BytesIn), 1_000);
     }
 
     #[test]

@@ -67,12 +67,12 @@ fn transfer_direct(
 ) -> io::Result<usize> {
     let aligned_len = len - len % ALIGNMENT;
     let is_aligned = address.is_multiple_of(ALIGNMENT) && position.is_multiple_of(ALIGNMENT as u64);
-    if aligned_len == 0 || !is_aligned || set_direct(file, true).is_err() {
+    if aligned_len == 0 || !is_aligned || set_io_mode(file, IoMode::Direct).is_err() {
         return Ok(0);
     }
 
     let transferred = transfer(aligned_len);
-    set_direct(file, false)?;
+    set_io_mode(file, IoMode::Buffered)?;
     match transferred {
         // The file system requires a larger alignment, so fall back to buffered I/O.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(0),
@@ -80,15 +80,26 @@ fn transfer_direct(
     }
 }
 
+/// Whether reads and writes bypass the page cache.
+#[derive(Clone, Copy)]
+enum IoMode {
+    Direct,
+    Buffered,
+}
+
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
-fn set_direct(file: &File, is_direct: bool) -> io::Result<()> {
+fn set_io_mode(file: &File, mode: IoMode) -> io::Result<()> {
     use rustix::fs::{OFlags, fcntl_setfl};
-    Ok(fcntl_setfl(file, if is_direct { OFlags::DIRECT } else { OFlags::empty() })?)
+    let flags = match mode {
+        IoMode::Direct => OFlags::DIRECT,
+        IoMode::Buffered => OFlags::empty(),
+    };
+    Ok(fcntl_setfl(file, flags)?)
 }
 
 /// Direct I/O is unsupported on other platforms and in portable builds.
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
-fn set_direct(_file: &File, _is_direct: bool) -> io::Result<()> {
+fn set_io_mode(_file: &File, _mode: IoMode) -> io::Result<()> {
     Err(io::ErrorKind::Unsupported.into())
 }
 

@@ -15,7 +15,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(25);
 const PROFILE: [&str; 3] = ["aws_profile", "AWS_PROFILE", "profile"];
 
 /// Returns whether `name` is one of our own credential options, which `object_store` does not recognize.
-fn is_own(name: &str) -> bool {
+fn is_strandline_option(name: &str) -> bool {
     name == MACHINE_IDENTITY || PROFILE.contains(&name)
 }
 
@@ -105,7 +105,7 @@ impl ObjectStoreOptions {
 
     /// Returns the explicit options to pass to `object_store`.
     pub(super) fn explicit_options(&self) -> Vec<(String, String)> {
-        let given = self.explicit.iter().filter(|(name, _)| !is_own(name));
+        let given = self.explicit.iter().filter(|(name, _)| !is_strandline_option(name));
         given.map(|(name, value)| (name.clone(), value.clone())).collect()
     }
 
@@ -147,7 +147,7 @@ impl ObjectStoreOptions {
         other: &ObjectStoreOptions,
         is_credential: impl Fn(&str) -> bool,
     ) -> ObjectStoreOptions {
-        let is_replaced = |name: &str| is_own(name) || is_credential(name);
+        let is_replaced = |name: &str| is_strandline_option(name) || is_credential(name);
         let mut options = self.clone();
         options.explicit.retain(|name, _| !is_replaced(name));
         options.explicit.extend(other.explicit.clone().into_iter().filter(|(name, _)| is_replaced(name)));

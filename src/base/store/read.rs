@@ -27,7 +27,7 @@ pub async fn read(
     let GetResult { payload, range, .. } = objects.get_opts(path, options).await?;
 
     let len = usize::try_from(range.end - range.start).unwrap_or(usize::MAX);
-    let mut buffer = buffers.take(len).map_err(failed)?;
+    let mut buffer = buffers.take(len).map_err(io_to_store_error)?;
     match payload {
         GetResultPayload::File(file, _) => {
             blocking(move || file.read_exact_at(buffer.bytes_mut(), range.start).map(|()| buffer.freeze())).await
@@ -37,7 +37,7 @@ pub async fn read(
             while let Some(bytes) = body.try_next().await? {
                 unfilled
                     .write_all(&bytes)
-                    .map_err(|_| failed(io::Error::other("the response is longer than its range")))?;
+                    .map_err(|_| io_to_store_error(io::Error::other("the response is longer than its range")))?;
             }
             let filled = len - unfilled.len();
             Ok(buffer.freeze().slice(..filled))
@@ -49,10 +49,10 @@ pub async fn read(
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> object_store::Result<T> {
-    tokio::task::spawn_blocking(work).await?.map_err(failed)
+    tokio::task::spawn_blocking(work).await?.map_err(io_to_store_error)
 }
 
-fn failed(source: io::Error) -> object_store::Error {
+fn io_to_store_error(source: io::Error) -> object_store::Error {
     object_store::Error::Generic { store: "I/O", source: Box::new(source) }
 }
 

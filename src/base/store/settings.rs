@@ -64,12 +64,13 @@ impl<K: Copy + PartialEq> FromIterator<(K, String)> for CloudClientSettings<K> {
 /// key.
 struct CloudOptionGroup<K: 'static> {
     alternatives: &'static [&'static [K]],
-    extras: &'static [K],
+    /// Options that belong to the group, but do not complete an alternative.
+    companion_keys: &'static [K],
 }
 
 impl<K: PartialEq> CloudOptionGroup<K> {
     fn contains(&self, key: &K) -> bool {
-        self.extras.contains(key) || self.alternatives.iter().any(|keys| keys.contains(key))
+        self.companion_keys.contains(key) || self.alternatives.iter().any(|keys| keys.contains(key))
     }
 }
 
@@ -93,10 +94,10 @@ pub(super) const S3: CloudProviderOptions<AmazonS3ConfigKey> = {
                 &[K::ContainerCredentialsRelativeUri],
                 &[K::ContainerCredentialsFullUri],
             ],
-            extras: &[K::Token],
+            companion_keys: &[K::Token],
         },
-        CloudOptionGroup { alternatives: &[&[K::Endpoint], &[K::S3Endpoint]], extras: &[] },
-        CloudOptionGroup { alternatives: &[&[K::Region], &[K::DefaultRegion]], extras: &[] },
+        CloudOptionGroup { alternatives: &[&[K::Endpoint], &[K::S3Endpoint]], companion_keys: &[] },
+        CloudOptionGroup { alternatives: &[&[K::Region], &[K::DefaultRegion]], companion_keys: &[] },
     ];
     CloudProviderOptions { kind: "S3", examples: "aws_region, aws_endpoint", prefix: "AWS_", groups }
 };
@@ -105,7 +106,7 @@ pub(super) const GOOGLE: CloudProviderOptions<GoogleConfigKey> = {
     use GoogleConfigKey as K;
     let groups = &[CloudOptionGroup {
         alternatives: &[&[K::ServiceAccount], &[K::ServiceAccountKey], &[K::ApplicationCredentials], &[K::BearerToken]],
-        extras: &[],
+        companion_keys: &[],
     }];
     CloudProviderOptions { kind: "GCS", examples: "google_service_account", prefix: "GOOGLE_", groups }
 };
@@ -114,7 +115,7 @@ pub(super) const AZURE: CloudProviderOptions<AzureConfigKey> = {
     use AzureConfigKey as K;
     let groups = &[CloudOptionGroup {
         alternatives: &[&[K::AccessKey], &[K::SasKey], &[K::Token], &[K::ClientSecret], &[K::FederatedTokenFile]],
-        extras: &[],
+        companion_keys: &[],
     }];
     let examples = "azure_storage_account_name, azure_storage_account_key";
     CloudProviderOptions { kind: "Azure store", examples, prefix: "AZURE_", groups }

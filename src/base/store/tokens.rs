@@ -33,7 +33,7 @@ pub(crate) trait RequestCredential: Send + Sync + 'static {
 
 /// A credential provider that is recreated when the store rejects its token.
 pub(crate) struct ReplaceableTokens<C> {
-    create: Arc<dyn Fn() -> object_store::Result<SharedProvider<C>> + Send + Sync>,
+    create_provider: Arc<dyn Fn() -> object_store::Result<SharedProvider<C>> + Send + Sync>,
     provider: Mutex<SharedProvider<C>>,
     /// The time of the last replacement. Locked during a replacement, so that concurrent rejections share it.
     replaced_at: tokio::sync::Mutex<Option<Timestamp>>,
@@ -45,7 +45,7 @@ impl<C: RequestCredential> ReplaceableTokens<C> {
         create: impl Fn() -> object_store::Result<SharedProvider<C>> + Send + Sync + 'static,
     ) -> object_store::Result<Arc<ReplaceableTokens<C>>> {
         let provider = Mutex::new(create()?);
-        Ok(Arc::new(ReplaceableTokens { create: Arc::new(create), provider, replaced_at: Default::default() }))
+        Ok(Arc::new(ReplaceableTokens { create_provider: Arc::new(create), provider, replaced_at: Default::default() }))
     }
 
     /// Returns the credential to use after the store has rejected a request.
@@ -60,7 +60,7 @@ impl<C: RequestCredential> ReplaceableTokens<C> {
         }
 
         // Creating a provider reads key files and certificates.
-        let create = self.create.clone();
+        let create = self.create_provider.clone();
         let created = tokio::task::spawn_blocking(move || create()).await?;
         *replaced_at = Some(now);
         *self.provider.lock() = created?;

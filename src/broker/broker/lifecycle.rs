@@ -250,8 +250,9 @@ impl BrokerLifecycle {
             return ApiError::new(code, format!("the controller rejected broker {id}: {code}"));
         }
 
-        let (user, listener) = nodes::controller_login(&self.node.properties);
-        let user = user.map_or_else(|| "the user of its certificate or ticket".to_owned(), |user| user.to_string());
+        let nodes::ControllerLogin { principal, listener } = nodes::controller_login(&self.node.properties);
+        let user =
+            principal.map_or_else(|| "the user of its certificate or ticket".to_owned(), |user| user.to_string());
         let message = format!(
             "the controller rejected broker {id}, which is {user} at listener {listener}: it needs CLUSTER_ACTION on \
              the cluster, so add it to super.users"

@@ -58,7 +58,7 @@ fn check_stored_state(options: &BrokerOptions, preview: &Arc<ObjectStoreFs>) -> 
     }
 
     // `nodes::between` returns the security settings for connections to controllers, and then to brokers.
-    let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.1);
+    let check_certificates = |values: &ConfigValues| nodes::check(&nodes::between(values)?.to_brokers);
     // Either the static configs or the stored dynamic configs may provide valid certificates.
     let checked = check_certificates(properties).or_else(|_| check_certificates(&values));
     checked.map_err(|error| BrokerStartError::Unsupported(error.0))

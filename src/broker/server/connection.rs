@@ -27,7 +27,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::BoxStream;
 use strandline_protocol::Str;
-use strandline_security::listener::{ListenerSecurity, TlsServer};
+use strandline_security::listener::{AcceptedTlsStream, ListenerSecurity, TlsServer};
 use strandline_security::tls_errors;
 use tokio::io::AsyncWriteExt;
 use tracing::{debug, info, warn};
@@ -97,7 +97,7 @@ pub(super) async fn serve(mut session: ConnectionContext, stream: BoxStream, pee
         Some(tls) => {
             let handshake = Box::pin(accept_tls(tls, stream, peer, &session.name, ResponseWriter::new(&session)));
             match supervisor.isolate(handshake).await.flatten() {
-                Some((stream, user)) => {
+                Some(AcceptedTlsStream { stream, certificate_user: user }) => {
                     identity.user = user;
                     stream
                 }
@@ -155,15 +155,14 @@ fn is_disconnect(error: &io::Error) -> bool {
     )
 }
 
-/// Performs the TLS handshake. Returns the encrypted stream and the authenticated user, or `None` on failure or
-/// timeout.
+/// Performs the TLS handshake. Returns `None` on failure or timeout.
 async fn accept_tls(
     tls: &TlsServer,
     stream: BoxStream,
     peer: SocketAddr,
     listener: &str,
     writer: ResponseWriter<'_>,
-) -> Option<(BoxStream, Option<String>)> {
+) -> Option<AcceptedTlsStream> {
     let stream = Box::new(ReadAheadStream::new(stream));
     let cause = tokio::select! {
         accepted = tls.accept(stream, writer.clock.monotonic()) => match accepted {

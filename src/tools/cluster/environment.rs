@@ -105,7 +105,7 @@ impl BrokerSettings {
     pub fn with_defaults_of_image(mut self) -> BrokerSettings {
         let Ok(values) = self.values() else { return self };
         let id = rules::node_id(&values);
-        let has_voters = listener::voters(&values).is_ok_and(|voters| voters.iter().any(|voter| voter.0 != id));
+        let has_voters = listener::voters(&values).is_ok_and(|voters| voters.iter().any(|voter| voter.id != id));
         let has_servers = listener::bootstrap_servers(&values).is_ok_and(|servers| !servers.is_empty())
             && listener::names_itself_alone(&values) == Ok(None);
         // A sole voter cannot know whether brokers will join it, but a controller-only node always needs some.
@@ -125,7 +125,7 @@ impl BrokerSettings {
 
     /// Assigns each listener's SASL mechanisms their login modules from a JAAS file, unless they set their own
     /// `sasl.jaas.config`.
-    fn add_logins(&mut self, values: &ConfigValues, modules: &[(String, String)]) {
+    fn add_logins(&mut self, values: &ConfigValues, modules: &[jaas::JaasFileEntry]) {
         let bound = [ListenerRole::Client, ListenerRole::Controller]
             .map(|role| listener::bound(values, role).unwrap_or_default());
         let bound = bound.into_iter().flatten().map(|spec| spec.endpoint.name);
@@ -137,7 +137,7 @@ impl BrokerSettings {
                 continue;
             }
             let listener_section = format!("{}.KafkaServer", name.to_ascii_lowercase());
-            let section = if modules.iter().any(|(section, _)| *section == listener_section) {
+            let section = if modules.iter().any(|module| module.section == listener_section) {
                 &listener_section
             } else {
                 "KafkaServer"
@@ -148,11 +148,12 @@ impl BrokerSettings {
             let enabled = keys.get(key::SASL_ENABLED_MECHANISMS).into_iter();
             for mechanism in enabled.chain(between_nodes.map(|config_key| values.get(config_key))) {
                 let keys = keys.of_mechanism(&mechanism);
-                let module = modules.iter().find(|(name, text)| name == section && is_module_of(text, &mechanism));
-                if let Some((_, text)) = module
+                let module =
+                    modules.iter().find(|module| module.section == section && is_module_of(&module.text, &mechanism));
+                if let Some(module) = module
                     && keys.prefixed_value(key::SASL_JAAS_CONFIG).flatten().is_none()
                 {
-                    self.set(&keys.name_of(key::SASL_JAAS_CONFIG), text);
+                    self.set(&keys.name_of(key::SASL_JAAS_CONFIG), &module.text);
                 }
             }
         }

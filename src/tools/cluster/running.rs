@@ -15,7 +15,9 @@ use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
-use strandline_config::listener::{self, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound};
+use strandline_config::listener::{
+    self, ConfiguredVoter, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound,
+};
 use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
 use strandline_controller::QuorumNode;
 use strandline_log::dir::LOCK;
@@ -455,8 +457,12 @@ impl RunningBroker {
     ) -> Result<RunningBroker, StartError> {
         let bound = BoundBroker::bind(settings).await?;
         let voters = listener::voters(&bound.properties)?;
-        let voters =
-            voters.into_iter().map(|(id, HostPort { host, port })| QuorumNode { id, host, port, ..Default::default() });
+        let voters = voters.into_iter().map(|ConfiguredVoter { id, address: HostPort { host, port } }| QuorumNode {
+            id,
+            host,
+            port,
+            ..Default::default()
+        });
         let voters = voters.collect();
         bound.start_unless(stopped, voters).await
     }

@@ -30,7 +30,7 @@ use strandline_common::transport::{BoxStream, TransportListener};
 use strandline_config::listener::{self, ListenerEndpoint, ListenerSpec};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_console::http;
-use strandline_security::listener::ListenerSecurity;
+use strandline_security::listener::{AcceptedTlsStream, ListenerSecurity};
 
 use super::BrokerSettings;
 use super::running::StartError;
@@ -217,14 +217,14 @@ async fn accept(listener: Box<dyn TransportListener>, state: Arc<ServiceState>, 
 /// Performs a connection's TLS handshake, if any, and serves its requests.
 async fn serve(stream: BoxStream, peer: SocketAddr, state: Arc<ServiceState>, shutdown: Shutdown) {
     let handshake = match &state.security.tls {
-        None => Ok((stream, None)),
+        None => Ok(AcceptedTlsStream { stream, certificate_user: None }),
         Some(tls) => tokio::select! {
             handshake = tls.accept(stream, state.clock.monotonic()) => handshake,
             () = state.clock.sleep(HANDSHAKE_TIMEOUT) => Err(io::ErrorKind::TimedOut.into()),
             () = shutdown.begun() => return,
         },
     };
-    let (stream, user) = match handshake {
+    let AcceptedTlsStream { stream, certificate_user: user } = match handshake {
         Ok(handshake) => handshake,
         Err(error) => return tracing::info!(%peer, %error, "an HTTP client failed its TLS handshake"),
     };

@@ -22,12 +22,18 @@ pub(crate) const MAX_POOLED_RESPONSE: usize = 16 << 20;
 /// The default limit, which suffices for one fetch at a time.
 const DEFAULT_POOL_BYTES: usize = 4 << 20;
 
+#[derive(Debug)]
+struct ExpiringPool {
+    pool: BufferPool,
+    /// On the monotonic clock.
+    expires_at: Duration,
+}
+
 /// Reusable response buffers. Clones share them.
 #[derive(Debug, Clone)]
 pub struct ResponseBuffers {
     limit: usize,
-    /// The current pool, and the monotonic time at which it expires.
-    current: Arc<Mutex<Option<(BufferPool, Duration)>>>,
+    current: Arc<Mutex<Option<ExpiringPool>>>,
 }
 
 impl Default for ResponseBuffers {
@@ -44,17 +50,20 @@ impl ResponseBuffers {
 
     /// Returns a buffer of `len` bytes. The caller must run [`ResponseBuffers::expire`] afterwards.
     pub(crate) fn take(&self, len: usize, now: Duration) -> io::Result<PoolableBytesMut> {
-        let create = || (BufferPool::with_max_buffer(self.limit, MAX_POOLED_RESPONSE), now + POOL_LIFETIME);
-        let pool = self.current.lock().get_or_insert_with(create).0.clone();
+        let create = || ExpiringPool {
+            pool: BufferPool::with_max_buffer(self.limit, MAX_POOLED_RESPONSE),
+            expires_at: now + POOL_LIFETIME,
+        };
+        let pool = self.current.lock().get_or_insert_with(create).pool.clone();
         pool.take(len)
     }
 
     /// Waits until the current pool expires, and discards it.
     pub(crate) async fn expire(&self, clock: &SharedClock) {
-        let Some(expires_at) = self.current.lock().as_ref().map(|(_, expires_at)| *expires_at) else { return };
+        let Some(expires_at) = self.current.lock().as_ref().map(|current| current.expires_at) else { return };
         clock.sleep_until(expires_at).await;
         // Another connection may have replaced the pool already.
-        let expired = self.current.lock().take_if(|(_, current)| *current <= expires_at);
+        let expired = self.current.lock().take_if(|current| current.expires_at <= expires_at);
         drop(expired);
     }
 
@@ -75,7 +84,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn kept(buffers: &ResponseBuffers) -> usize {
-        buffers.current.lock().as_ref().map_or(0, |(pool, _)| pool.pooled_bytes())
+        buffers.current.lock().as_ref().map_or(0, |current| current.pool.pooled_bytes())
     }
 
     #[test]

@@ -109,14 +109,22 @@ impl RequestedResourceId {
     }
 }
 
-/// Removes the items that `allows` rejects from every list field whose name starts with `list`. Returns a copy of the
-/// request with only the removed items, and whether all items were removed. Returns `None` if nothing was removed.
+/// The items that [`remove`] took out of a request.
+pub struct RemovedItems {
+    /// A copy of the request with only the removed items.
+    pub request: Box<dyn AnyMessage>,
+    /// Whether all items were removed.
+    pub is_whole_request: bool,
+}
+
+/// Removes the items that `allows` rejects from every list field whose name starts with `list`. Returns `None` if
+/// nothing was removed.
 pub fn remove(
     request: &mut dyn AnyMessage,
     version: i16,
     list: &str,
     allows: &mut dyn FnMut(&RequestedResourceId) -> bool,
-) -> Option<(Box<dyn AnyMessage>, bool)> {
+) -> Option<RemovedItems> {
     let mut is_allowed = Vec::new();
     request.each_field(version, &mut |field| {
         if field.name.starts_with(list)
@@ -142,8 +150,7 @@ pub fn remove(
         });
     }
 
-    let is_all_removed = !is_allowed.contains(&true);
-    Some((removed, is_all_removed))
+    Some(RemovedItems { request: removed, is_whole_request: !is_allowed.contains(&true) })
 }
 
 /// Returns whether an error response of `api` has a separate error for each topic.

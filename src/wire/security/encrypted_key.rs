@@ -158,15 +158,20 @@ fn algorithm(der: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
     Some(((dotted(name), parameters), rest))
 }
 
+struct KeyDerivationParams<'a> {
+    salt: &'a [u8],
+    rounds: NonZeroU32,
+}
+
 /// Parses the salt and the number of rounds at the start of `parameters`.
-fn salt_and_rounds(parameters: &[u8]) -> Result<(&[u8], NonZeroU32), String> {
+fn salt_and_rounds(parameters: &[u8]) -> Result<KeyDerivationParams<'_>, String> {
     let (salt, rest) = value(parameters, OCTET_STRING).ok_or_else(damaged)?;
     let (rounds, _) = value(rest, INTEGER).ok_or_else(damaged)?;
     let rounds = number(rounds).ok_or_else(damaged)?;
 
     let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MAX_ROUNDS);
     let rounds = rounds.and_then(NonZeroU32::new);
-    Ok((salt, rounds.ok_or_else(too_many_rounds)?))
+    Ok(KeyDerivationParams { salt, rounds: rounds.ok_or_else(too_many_rounds)? })
 }
 
 /// Decrypts a PBES2 key (RFC 8018). Rejects parameters that would need excessive time or memory.
@@ -200,7 +205,7 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
 }
 
 fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let (salt, rounds) = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let KeyDerivationParams { salt, rounds } = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let mut key = [password.as_bytes(), salt].concat();
     for _ in 0..rounds.get() {
         key = hash(&key);
@@ -209,7 +214,7 @@ fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &
 }
 
 fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let (salt, rounds) = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let KeyDerivationParams { salt, rounds } = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
     let cipher = PrivateKeyCipher::TripleDes;
     let key = pkcs12_bytes(1, cipher.key_length(), salt, rounds, password);
     cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong_password)

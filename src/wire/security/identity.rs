@@ -40,20 +40,27 @@ pub(crate) fn certified(
     let mut problem = "it has no private key".to_owned();
     for key in keys {
         match find_certificate(key, certificates, provider) {
-            Ok((leaf, signing_key)) => return Ok(CertifiedKey::new(chain(leaf, certificates), signing_key)),
+            Ok(MatchedKey { certificate_index, signing_key }) => {
+                return Ok(CertifiedKey::new(chain(certificate_index, certificates), signing_key));
+            }
             Err(error) => problem = error,
         }
     }
     Err(problem)
 }
 
-/// Returns the index of the certificate that matches `key`, and the loaded signing key. If several certificates match,
-/// the one that expires last is used.
+/// A loaded private key, and the index of its certificate.
+struct MatchedKey {
+    certificate_index: usize,
+    signing_key: Arc<dyn SigningKey>,
+}
+
+/// Loads `key` and finds its certificate. If several certificates match, the one that expires last is used.
 fn find_certificate(
     key: &PrivateKeyDer<'static>,
     certificates: &[CertificateDer<'static>],
     provider: &CryptoProvider,
-) -> Result<(usize, Arc<dyn SigningKey>), String> {
+) -> Result<MatchedKey, String> {
     let load = |key: PrivateKeyDer<'static>| provider.key_provider.load_private_key(key);
     let parsed = certificates.iter().enumerate().filter_map(|(index, der)| Some((index, parse(der)?)));
     let mut parsed: Vec<(usize, X509Certificate<'_>)> = parsed.collect();
@@ -72,7 +79,7 @@ fn find_certificate(
         let matching = parsed.iter().find_map(|(index, certificate)| {
             let completed_key = complete(public_key(certificate))?;
             let signing_key = load(completed_key.into()).ok()?;
-            Some((*index, signing_key))
+            Some(MatchedKey { certificate_index: *index, signing_key })
         });
         return matching.ok_or_else(no_match_error);
     }
@@ -81,7 +88,7 @@ fn find_certificate(
     let spki = signing_key.public_key().map(|public| public.to_vec()).unwrap_or_default();
     let public = subject_public_key(&spki);
     let matching = parsed.iter().find(|(_, certificate)| Some(public_key(certificate)) == public);
-    matching.map(|(index, _)| (*index, signing_key)).ok_or_else(no_match_error)
+    matching.map(|(index, _)| MatchedKey { certificate_index: *index, signing_key }).ok_or_else(no_match_error)
 }
 
 /// Returns the key bytes of a DER `SubjectPublicKeyInfo`.
@@ -137,31 +144,38 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
     };
 
     match algorithm {
-        Some((name, key)) if name == RSA => rsa(key).unwrap_or_else(damaged),
-        Some((name, curve)) if name == EC => {
+        Some(KeyAlgorithm { object_id, details: key }) if object_id == RSA => rsa(key).unwrap_or_else(damaged),
+        Some(KeyAlgorithm { object_id, details: curve }) if object_id == EC => {
             let curve = value(curve, OBJECT_ID)
                 .map_or("that it defines itself".to_owned(), |(name, _)| display_name(dotted(name)));
             format!("its key is on the curve {curve}, which is not supported: generate one on prime256v1 or secp384r1")
         }
-        Some((name, _)) => {
-            let algorithm = display_name(name);
+        Some(KeyAlgorithm { object_id, .. }) => {
+            let algorithm = display_name(object_id);
             format!("its key type is {algorithm}, which is not supported: generate an RSA, ECDSA or Ed25519 key")
         }
         None => damaged(),
     }
 }
 
-/// Returns the algorithm identifier and the curve parameters of a SEC1 key.
-fn sec1_algorithm(der: &[u8]) -> Option<(String, &[u8])> {
+struct KeyAlgorithm<'a> {
+    /// In dotted notation.
+    object_id: String,
+    /// The key itself for RSA, or else the algorithm's parameters, such as the curve.
+    details: &'a [u8],
+}
+
+/// Returns the algorithm of a SEC1 key.
+fn sec1_algorithm(der: &[u8]) -> Option<KeyAlgorithm<'_>> {
     let (content, _) = value(der, SEQUENCE)?;
     let (_version, rest) = value(content, INTEGER)?;
     let (_private_key, rest) = value(rest, OCTET_STRING)?;
     let (parameters, _) = value(rest, PARAMETERS)?;
-    Some((EC.to_owned(), parameters))
+    Some(KeyAlgorithm { object_id: EC.to_owned(), details: parameters })
 }
 
-/// Returns the algorithm identifier of a PKCS8 key, with the key itself for RSA, or else the algorithm's parameters.
-fn pkcs8_algorithm(der: &[u8]) -> Option<(String, &[u8])> {
+/// Returns the algorithm of a PKCS8 key.
+fn pkcs8_algorithm(der: &[u8]) -> Option<KeyAlgorithm<'_>> {
     let (content, _) = value(der, SEQUENCE)?;
     let (_version, rest) = value(content, INTEGER)?;
     let (algorithm, rest) = value(rest, SEQUENCE)?;
@@ -170,9 +184,9 @@ fn pkcs8_algorithm(der: &[u8]) -> Option<(String, &[u8])> {
     let name = dotted(name);
     if name == RSA {
         let (key, _) = value(rest, OCTET_STRING)?;
-        return Some((name, key));
+        return Some(KeyAlgorithm { object_id: name, details: key });
     }
-    Some((name, parameters))
+    Some(KeyAlgorithm { object_id: name, details: parameters })
 }
 
 /// Explains why an RSA key cannot be used. `key` is the DER `SEQUENCE { version, modulus, ... }`.

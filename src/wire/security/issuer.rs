@@ -16,7 +16,7 @@ use strandline_config::security::{self as key, SecurityConfigReader};
 use tokio::sync::Notify;
 
 use super::http::{self, HttpUrl};
-use super::jwt::{self, ExpectedJwtClaims, JsonWebKey, JwtRejection};
+use super::jwt::{self, ExpectedJwtClaims, JsonWebKey, JwtRejection, ValidatedToken};
 use super::tls::{TlsClient, TlsSettings};
 use super::{SecurityConfigError, files};
 
@@ -114,7 +114,7 @@ impl OAuthIssuer {
     ///
     /// # Errors
     /// The reason that the token was rejected.
-    pub(crate) fn check(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
+    pub(crate) fn check(&self, token: &str, now: Timestamp) -> Result<ValidatedToken, String> {
         let checked = match self.source {
             JwksSource::UnsignedTokens => jwt::check_claims(token, &self.expected, now),
             _ => jwt::check(token, &self.keys.read(), &self.expected, now),

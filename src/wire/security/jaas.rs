@@ -88,8 +88,17 @@ pub fn map_options<E>(text: &str, names: &[&str], map: impl Fn(&str) -> Result<S
     Ok(if has_changed { parts.join(" ") + ";" } else { text.to_owned() })
 }
 
-/// Returns the text of each login module in a JAAS file, with the name of its section.
-pub fn modules(file: &str) -> Vec<(String, String)> {
+/// A login module in a JAAS file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JaasFileEntry {
+    /// The name of the enclosing section, such as `KafkaServer`.
+    pub section: String,
+    /// The module's text, in the format of `sasl.jaas.config`.
+    pub text: String,
+}
+
+/// Returns the login modules in a JAAS file.
+pub fn modules(file: &str) -> Vec<JaasFileEntry> {
     let mut modules = Vec::new();
     let mut section = None;
     let mut text = String::new();
@@ -104,7 +113,7 @@ pub fn modules(file: &str) -> Vec<(String, String)> {
             '}' => section = None,
             ';' => {
                 let module = format!("{};", std::mem::take(&mut text).trim());
-                modules.extend(section.clone().map(|section| (section, module)));
+                modules.extend(section.clone().map(|section| JaasFileEntry { section, text: module }));
             }
             other => text.push(other),
         }
@@ -194,7 +203,10 @@ mod tests {
             "// a; b\nOne {\n A required url=\"http://x;}\\\"\"; /* c; */ B optional;\n};\nx.Two { C required; };";
         let expected =
             [("One", "A required url=\"http://x;}\\\"\";"), ("One", "B optional;"), ("x.Two", "C required;")];
-        assert_eq!(modules(file), expected.map(|(section, text)| (section.to_owned(), text.to_owned())));
+        assert_eq!(
+            modules(file),
+            expected.map(|(section, text)| JaasFileEntry { section: section.to_owned(), text: text.to_owned() })
+        );
     }
 
     #[test]

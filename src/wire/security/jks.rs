@@ -20,11 +20,20 @@ const WHITENER: &[u8] = b"Mighty Aphrodite";
 /// The length of a SHA-1 digest.
 const DIGEST: usize = 20;
 
+/// A private key in a keystore.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PrivateKeyEntry {
+    /// The key, in PKCS#8.
+    pub key: Vec<u8>,
+    /// The key's certificates.
+    pub chain: Vec<Vec<u8>>,
+}
+
 /// The entries of a keystore.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct KeystoreEntries {
-    /// The keys in PKCS#8, each with its certificates.
-    pub keys: Vec<(Vec<u8>, Vec<Vec<u8>>)>,
+    /// The private keys.
+    pub keys: Vec<PrivateKeyEntry>,
     /// The trusted certificates.
     pub certificates: Vec<Vec<u8>>,
 }
@@ -78,7 +87,7 @@ pub fn read(
                 }
                 let password =
                     key_password.or(password).ok_or_else(|| KeyFileError("its key needs a password".to_owned()))?;
-                entries.keys.push((unseal(sealed, password)?, chain));
+                entries.keys.push(PrivateKeyEntry { key: unseal(sealed, password)?, chain });
             }
             2 => entries.certificates.push(certificate(&mut rest, version)?),
             other => return Err(KeyFileError(format!("it has an entry of the unknown kind {other}"))),
@@ -195,8 +204,10 @@ mod tests {
     fn keys_and_certificates_are_read_with_the_right_password() {
         let key: Vec<u8> = (0..45).collect();
         let file = store("hush", &key);
-        let expected =
-            KeystoreEntries { keys: vec![(key, vec![b"leaf".to_vec()])], certificates: vec![b"root".to_vec()] };
+        let expected = KeystoreEntries {
+            keys: vec![PrivateKeyEntry { key, chain: vec![b"leaf".to_vec()] }],
+            certificates: vec![b"root".to_vec()],
+        };
         assert_eq!(read(&file, Some("hush"), None, true), Ok(expected));
         assert!(read(&file, Some("hash"), None, true).unwrap_err().contains("password is wrong"));
         assert!(read(&file, Some("hush"), Some("hash"), true).unwrap_err().contains("ssl.key.password"));

@@ -95,7 +95,16 @@ impl From<&str> for JwtRejection {
     }
 }
 
-/// Checks the signature and the claims; returns the user and when the token expires.
+/// The identity that a valid token proves.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ValidatedToken {
+    /// The value of the subject claim.
+    pub user: String,
+    /// When the token expires.
+    pub expires_at: Timestamp,
+}
+
+/// Checks the signature and the claims.
 ///
 /// # Errors
 /// The reason that the token was rejected.
@@ -104,7 +113,7 @@ pub fn check(
     keys: &[JsonWebKey],
     expected: &ExpectedJwtClaims,
     now: Timestamp,
-) -> Result<(String, Timestamp), JwtRejection> {
+) -> Result<ValidatedToken, JwtRejection> {
     let (signed, signature) = token.rsplit_once('.').ok_or("it is not a JSON web token")?;
     let signature = URL_SAFE_NO_PAD.decode(signature).map_err(|_| "its signature is not base64")?;
     let header_bytes = signed.split('.').next().and_then(|header| URL_SAFE_NO_PAD.decode(header).ok());
@@ -164,11 +173,7 @@ fn is_signed(key: &JsonWebKey, algorithm: &str, message: &[u8], signature: &[u8]
 ///
 /// # Errors
 /// The reason that the token was rejected.
-pub fn check_claims(
-    token: &str,
-    expected: &ExpectedJwtClaims,
-    now: Timestamp,
-) -> Result<(String, Timestamp), JwtRejection> {
+pub fn check_claims(token: &str, expected: &ExpectedJwtClaims, now: Timestamp) -> Result<ValidatedToken, JwtRejection> {
     let claims = claims(token).ok_or("its claims are invalid")?;
     let seconds = |name: &str| claims.get(name).and_then(Value::as_f64).map(|seconds| seconds as i64);
 
@@ -202,7 +207,7 @@ pub fn check_claims(
 
     let user = text(&expected.subject_claim).filter(|user| !user.trim().is_empty());
     let user = user.ok_or_else(|| JwtRejection::Other(format!("it has no {}", expected.subject_claim)))?;
-    Ok((user.to_owned(), expires.saturating_mul(1000)))
+    Ok(ValidatedToken { user: user.to_owned(), expires_at: expires.saturating_mul(1000) })
 }
 
 #[cfg(test)]
@@ -254,7 +259,10 @@ mod tests {
         let now = NOW / 1000;
         let claims = json!({"sub": "app", "iss": "idp", "aud": ["x", "kafka"], "iat": now, "exp": now + 60});
         let good = sign(claims.clone());
-        assert_eq!(check(&good, &keys, &expected, NOW), Ok(("app".to_owned(), NOW + 60_000)));
+        assert_eq!(
+            check(&good, &keys, &expected, NOW),
+            Ok(ValidatedToken { user: "app".to_owned(), expires_at: NOW + 60_000 })
+        );
         assert_eq!(check(&good, &keys, &expected, NOW + 91_000), Err("it has expired".into()));
         for (claim, value, problem) in [
             ("iss", json!("other"), "issuer"),
@@ -295,7 +303,10 @@ mod tests {
         };
         let header = json!({"alg": "ES256"});
         for allowed in [("use", json!("sig")), ("alg", json!("ES256")), ("key_ops", json!(["verify"]))] {
-            assert_eq!(checked(allowed, header.clone()), Ok(("app".to_owned(), Timestamp::MAX)));
+            assert_eq!(
+                checked(allowed, header.clone()),
+                Ok(ValidatedToken { user: "app".to_owned(), expires_at: Timestamp::MAX })
+            );
         }
         for (field, header, problem) in [
             (("use", json!("enc")), &header, "for signatures"),

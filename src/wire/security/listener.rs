@@ -112,6 +112,14 @@ struct LoadedTlsConfig {
     own_certificate: Option<CertificateDer<'static>>,
 }
 
+/// A connection that has completed its TLS handshake.
+pub struct AcceptedTlsStream {
+    /// The encrypted stream.
+    pub stream: BoxStream,
+    /// The user that the client's certificate maps to, if the client sent one.
+    pub certificate_user: Option<String>,
+}
+
 /// Accepts TLS connections.
 #[derive(Debug)]
 pub struct TlsServer {
@@ -149,12 +157,11 @@ impl TlsServer {
         })
     }
 
-    /// Performs the TLS handshake. Returns the stream and, if the client sent a certificate, the user that it maps to.
-    /// `now` is on the monotonic clock.
+    /// Performs the TLS handshake. `now` is on the monotonic clock.
     ///
     /// # Errors
     /// If the handshake fails, or no rule maps the certificate to a user.
-    pub async fn accept(&self, stream: BoxStream, now: Duration) -> io::Result<(BoxStream, Option<String>)> {
+    pub async fn accept(&self, stream: BoxStream, now: Duration) -> io::Result<AcceptedTlsStream> {
         let is_due = {
             let mut last_checked_at = self.last_checked_at.lock();
             let is_due = now.saturating_sub(*last_checked_at) >= RELOAD_CHECK_INTERVAL;
@@ -183,7 +190,7 @@ impl TlsServer {
             }
             None => None,
         };
-        Ok((Box::new(EofTolerantStream(stream)), user))
+        Ok(AcceptedTlsStream { stream: Box::new(EofTolerantStream(stream)), certificate_user: user })
     }
 }
 

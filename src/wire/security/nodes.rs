@@ -19,12 +19,21 @@ use super::sasl::SaslMechanism;
 use super::tls::{TlsClient, TlsSettings};
 use super::{ClientSecurity, SecurityConfigError};
 
-/// Returns the security settings for connections to controllers and for connections to other brokers. Use [`check`] to
+/// The security settings for a node's connections to other nodes.
+#[derive(Debug)]
+pub struct InterNodeSecurity {
+    /// For connections to controllers.
+    pub to_controllers: ClientSecurity,
+    /// For connections to other brokers.
+    pub to_brokers: ClientSecurity,
+}
+
+/// Returns the security settings for connections to controllers and to other brokers. Use [`check`] to
 /// verify that the certificates and keys for the broker connections could be loaded.
 ///
 /// # Errors
 /// An error whose message names the listener and the config key.
-pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity), SecurityConfigError> {
+pub fn between(values: &ConfigValues) -> Result<InterNodeSecurity, SecurityConfigError> {
     let to_controllers = match controllers(values) {
         Some(name) => client_security_for(values, &name, &values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL))?,
         None => ClientSecurity::default(),
@@ -32,7 +41,7 @@ pub fn between(values: &ConfigValues) -> Result<(ClientSecurity, ClientSecurity)
     check(&to_controllers)?;
     let brokers = listener::inter_broker(values)?;
     let to_brokers = client_security_for(values, &brokers, &values.get(key::SASL_MECHANISM_INTER_BROKER_PROTOCOL))?;
-    Ok((to_controllers, to_brokers))
+    Ok(InterNodeSecurity { to_controllers, to_brokers })
 }
 
 /// Returns the security settings for connecting to other nodes through listener `name`, with this SASL mechanism.
@@ -100,12 +109,20 @@ fn controllers(values: &ConfigValues) -> Option<String> {
     values.get(broker::CONTROLLER_LISTENER_NAMES).into_iter().next()
 }
 
-/// Returns the principal that this node authenticates as on the controller listener, and that listener's name. The
-/// principal is `None` if only the controllers can determine it.
-pub fn controller_login(values: &ConfigValues) -> (Option<Principal>, String) {
+/// How this node authenticates to the controllers.
+#[derive(Debug)]
+pub struct ControllerLogin {
+    /// This node's principal, or `None` if only the controllers can determine it.
+    pub principal: Option<Principal>,
+    /// The name of the controller listener.
+    pub listener: String,
+}
+
+/// Returns the principal that this node authenticates as on the controller listener.
+pub fn controller_login(values: &ConfigValues) -> ControllerLogin {
     let name = controllers(values).unwrap_or_else(|| "CONTROLLER".to_owned());
     let mechanism = values.get(key::SASL_MECHANISM_CONTROLLER_PROTOCOL);
-    (principal(values, &name, &mechanism), name)
+    ControllerLogin { principal: principal(values, &name, &mechanism), listener: name }
 }
 
 fn principal(values: &ConfigValues, name: &str, mechanism: &str) -> Option<Principal> {
@@ -165,12 +182,18 @@ pub fn review_certificates(values: &ConfigValues, now: Timestamp) -> Result<Vec<
     Ok(warnings)
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct AdvertisedHost {
+    listener: String,
+    host: String,
+}
+
 /// Detects when a replacement certificate stops covering its listener's advertised host. A listener whose certificates
 /// never covered the host is not reported, because its clients cannot be verifying host names.
 #[derive(Debug, Clone, Default)]
 pub struct CertificateHostnameMonitor {
-    /// The (listener, host) pairs for which a certificate has covered the advertised host.
-    covered_hosts: BTreeSet<(String, String)>,
+    /// The hosts that their listener's certificate has covered at some point.
+    covered_hosts: BTreeSet<AdvertisedHost>,
 }
 
 impl CertificateHostnameMonitor {
@@ -180,7 +203,7 @@ impl CertificateHostnameMonitor {
         let advertised = listener::advertised(values).ok()?;
         let host = advertised.into_iter().find(|endpoint| endpoint.name == name)?.host;
 
-        let entry = (name.to_owned(), host.clone());
+        let entry = AdvertisedHost { listener: name.to_owned(), host: host.clone() };
         if presented.names_host(&host)? {
             self.covered_hosts.insert(entry);
             return None;
@@ -236,7 +259,7 @@ fn has_others(values: &ConfigValues) -> Result<bool, String> {
     let local_id = rules::node_id(values);
     let voters = listener::voters(values)?;
     let is_alone = listener::names_itself_alone(values)?.is_some();
-    Ok(voters.iter().any(|(id, ..)| *id != local_id) || !listener::bootstrap_servers(values)?.is_empty() && !is_alone)
+    Ok(voters.iter().any(|voter| voter.id != local_id) || !listener::bootstrap_servers(values)?.is_empty() && !is_alone)
 }
 
 /// Returns the host at which other nodes reach this node's listener, or an empty string if it is unknown.

@@ -56,7 +56,7 @@ impl CertificateRewrittenAsV3 {
     pub fn from_certificate(certificate: &CertificateDer<'_>) -> Option<CertificateRewrittenAsV3> {
         let parts = X509CertificateFields::parse(certificate)?;
         let mut extensions = parts.extensions.clone();
-        extensions.retain(|(name, _)| name != BASIC_CONSTRAINTS);
+        extensions.retain(|extension| extension.object_id != BASIC_CONSTRAINTS);
         if parts.version == 3 && extensions.len() == parts.extensions.len() {
             return None;
         }
@@ -140,6 +140,13 @@ impl SignatureVerificationAlgorithm for RewrittenCertSignatureVerifier<'_> {
     }
 }
 
+#[derive(Clone)]
+struct X509Extension<'a> {
+    object_id: String,
+    /// The whole extension, with its tag and length.
+    der: &'a [u8],
+}
+
 /// The parsed parts of a certificate that are needed to rewrite it.
 struct X509CertificateFields<'a> {
     version: u8,
@@ -147,8 +154,7 @@ struct X509CertificateFields<'a> {
     signed: &'a [u8],
     /// The fields of the signed part from the serial number through the public key.
     fields: &'a [u8],
-    /// The object identifier and the encoding of each extension.
-    extensions: Vec<(String, &'a [u8])>,
+    extensions: Vec<X509Extension<'a>>,
     /// The algorithm and the signature.
     signature: &'a [u8],
 }
@@ -180,7 +186,7 @@ impl<'a> X509CertificateFields<'a> {
                 while !list.is_empty() {
                     let (extension, next) = whole(list)?;
                     let (name, _) = value(value(extension, SEQUENCE)?.0, OBJECT_ID)?;
-                    extensions.push((dotted(name), extension));
+                    extensions.push(X509Extension { object_id: dotted(name), der: extension });
                     list = next;
                 }
             }
@@ -192,8 +198,8 @@ impl<'a> X509CertificateFields<'a> {
     }
 
     /// Returns the certificate in version 3 with these extensions.
-    fn rewritten(&self, extensions: &[(String, &[u8])]) -> CertificateRewrittenAsV3 {
-        let extensions: Vec<&[u8]> = extensions.iter().map(|(_, extension)| *extension).collect();
+    fn rewritten(&self, extensions: &[X509Extension<'_>]) -> CertificateRewrittenAsV3 {
+        let extensions: Vec<&[u8]> = extensions.iter().map(|extension| extension.der).collect();
         let extensions =
             if extensions.is_empty() { Vec::new() } else { wrap(EXTENSIONS, &[&wrap(SEQUENCE, &extensions)]) };
 

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
 use super::delegation::DelegationTokenCredential;
+use super::jwt::ValidatedToken;
 use super::kerberos::KerberosAcceptor;
 use super::listener::SaslSettings;
 use super::sasl::SaslMechanism;
@@ -244,7 +245,7 @@ impl SaslCredentialStore for CombinedSaslCredentialStore<'_> {
         self.users.delegation_token(hash, id, now)
     }
 
-    fn token(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String> {
+    fn token(&self, token: &str, now: Timestamp) -> Result<ValidatedToken, String> {
         let issuer = self.logins.issuer.as_ref().ok_or("the listener has no token issuer")?;
         issuer.check(token, now)
     }

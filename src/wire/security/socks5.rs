@@ -29,6 +29,13 @@ const ADDRESS_NAME: u8 = 3;
 const ADDRESS_IPV6: u8 = 4;
 const SUCCEEDED: u8 = 0;
 
+/// The credentials for a proxy, each at most 255 bytes long.
+#[derive(Debug, Clone)]
+struct ProxyLogin {
+    user: Secret,
+    password: Secret,
+}
+
 /// The proxy that `socks5.proxy` names.
 #[derive(Debug, Clone)]
 pub struct Socks5Proxy {
@@ -36,8 +43,7 @@ pub struct Socks5Proxy {
     port: u16,
     /// `host:port`, for messages.
     address: String,
-    /// The username and password, each at most 255 bytes long.
-    login: Option<(Secret, Secret)>,
+    login: Option<ProxyLogin>,
 }
 
 /// Why a connection through a proxy failed. Each variant contains the proxy's address and the reason.
@@ -87,7 +93,11 @@ impl Socks5Proxy {
                 .ok_or_else(|| invalid("has a username or password over 255 bytes, or not in UTF-8"))
         };
         let (user, password) = user_info.split_once(':').unwrap_or((user_info, ""));
-        let login = if user_info.is_empty() { None } else { Some((decode(user)?, decode(password)?)) };
+        let login = if user_info.is_empty() {
+            None
+        } else {
+            Some(ProxyLogin { user: decode(user)?, password: decode(password)? })
+        };
         Ok(Some(Socks5Proxy { address: url.authority(), host: url.host, port: url.port, login }))
     }
 
@@ -153,7 +163,7 @@ impl Socks5Proxy {
 
         match (method, &self.login) {
             (METHOD_NONE, _) => Ok(None),
-            (METHOD_PASSWORD, Some((user, password))) => {
+            (METHOD_PASSWORD, Some(ProxyLogin { user, password })) => {
                 let mut request = vec![LOGIN_VERSION];
                 push_text(&mut request, user.reveal())?;
                 push_text(&mut request, password.reveal())?;

@@ -151,7 +151,7 @@ fn from_jks(
     let jks::KeystoreEntries { keys, certificates } = jks::read(bytes, password, key_password, decrypts_keys)?;
 
     let mut content = KeystoreContent::default();
-    for (key, chain) in keys {
+    for jks::PrivateKeyEntry { key, chain } in keys {
         content.keys.push(PrivatePkcs8KeyDer::from(key).into());
         content.certificates.extend(chain.into_iter().map(CertificateDer::from));
     }

@@ -17,17 +17,17 @@ const MAX_OUTPUT_BYTES: u64 = 1 << 20;
 
 /// Runs a command line without a shell, and returns the credentials that it prints.
 pub(super) fn run(command_line: &str) -> Result<LoadedCredentials, String> {
-    let words = split(command_line, !cfg!(windows)).ok_or("credential_process has an unclosed quote")?;
+    let words = split_command_line(command_line, !cfg!(windows)).ok_or("credential_process has an unclosed quote")?;
     let (program, arguments) = words.split_first().ok_or("credential_process is empty")?;
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let output = command.spawn().and_then(output_of).map_err(|error| error.to_string());
+    let output = command.spawn().and_then(wait_for_output).map_err(|error| error.to_string());
     let loaded = output.and_then(|output| parse(&output));
     loaded.map_err(|reason| format!("credential_process {program:?} failed: {reason}"))
 }
 
 /// Waits for a process and returns its standard output. Kills the process if its output does not end in time.
-fn output_of(mut child: Child) -> io::Result<Vec<u8>> {
+fn wait_for_output(mut child: Child) -> io::Result<Vec<u8>> {
     // Read both pipes concurrently, so that the process cannot block on a full one.
     let stdout = read_in_background(child.stdout.take())?;
     let stderr = read_in_background(child.stderr.take())?;
@@ -58,7 +58,7 @@ fn read_in_background(pipe: Option<impl Read + Send + 'static>) -> io::Result<Re
 }
 
 /// Splits a command line into words; `None` if a quote is not closed. On Windows, only double quotes are special.
-fn split(command_line: &str, is_posix: bool) -> Option<Vec<String>> {
+fn split_command_line(command_line: &str, is_posix: bool) -> Option<Vec<String>> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
     let mut quote = None;
@@ -100,10 +100,13 @@ mod tests {
 
     #[test]
     fn a_command_line_is_split_without_shell_expansion() {
-        let words = split(r#""/my tools/login"  a\ b '$HOME;' "" "x\"y""#, true).unwrap();
+        let words = split_command_line(r#""/my tools/login"  a\ b '$HOME;' "" "x\"y""#, true).unwrap();
         assert_eq!(words, ["/my tools/login", "a b", "$HOME;", "", "x\"y"]);
-        assert_eq!(split(r#""C:\My Tools\login" C:\it's"#, false).unwrap(), [r"C:\My Tools\login", r"C:\it's"]);
-        assert_eq!(split("login 'open", true), None);
+        assert_eq!(
+            split_command_line(r#""C:\My Tools\login" C:\it's"#, false).unwrap(),
+            [r"C:\My Tools\login", r"C:\it's"]
+        );
+        assert_eq!(split_command_line("login 'open", true), None);
     }
 
     #[test]

@@ -53,9 +53,9 @@ pub(super) enum CredentialReloadPolicy {
 #[derive(Clone)]
 pub(super) struct RefreshingCredentials {
     /// Locked during a load, which may block.
-    load: Arc<Mutex<dyn FnMut() -> Result<LoadedCredentials, String> + Send>>,
+    loader: Arc<Mutex<dyn FnMut() -> Result<LoadedCredentials, String> + Send>>,
     cache: Arc<Mutex<CredentialCache>>,
-    reload: CredentialReloadPolicy,
+    reload_policy: CredentialReloadPolicy,
     clock: SharedClock,
 }
 
@@ -80,14 +80,21 @@ impl CredentialCache {
     }
 
     /// Stores the result of a load, and schedules the next one. A failed load keeps the previous credentials.
-    fn update(&mut self, loaded: Result<LoadedCredentials, String>, reload: CredentialReloadPolicy, now: Timestamp) {
+    fn update(
+        &mut self,
+        loaded: Result<LoadedCredentials, String>,
+        reload_policy: CredentialReloadPolicy,
+        now: Timestamp,
+    ) {
         self.loaded_at = now;
         self.reload_at = match &loaded {
             Ok(LoadedCredentials { expires_at: Some(expiry), .. }) if *expiry > now => {
                 // Reload before the expiry, but use short-lived credentials for at least half of their lifetime.
                 expiry - MARGIN_MS.min((expiry - now) / 2)
             }
-            Ok(LoadedCredentials { expires_at: None, .. }) if reload == CredentialReloadPolicy::ForEachRequest => {
+            Ok(LoadedCredentials { expires_at: None, .. })
+                if reload_policy == CredentialReloadPolicy::ForEachRequest =>
+            {
                 Timestamp::MIN
             }
             Ok(LoadedCredentials { expires_at: None, .. }) => Timestamp::MAX,
@@ -108,11 +115,11 @@ impl CredentialCache {
 
 impl RefreshingCredentials {
     pub(super) fn new(
-        reload: CredentialReloadPolicy,
+        reload_policy: CredentialReloadPolicy,
         clock: SharedClock,
         load: impl FnMut() -> Result<LoadedCredentials, String> + Send + 'static,
     ) -> RefreshingCredentials {
-        RefreshingCredentials { load: Arc::new(Mutex::new(load)), cache: Arc::default(), reload, clock }
+        RefreshingCredentials { loader: Arc::new(Mutex::new(load)), cache: Arc::default(), reload_policy, clock }
     }
 
     /// Records that the store has rejected a request, possibly because of its credentials.
@@ -132,7 +139,7 @@ impl RefreshingCredentials {
     /// Reloads the credentials if a reload is due, and returns them. May block.
     pub(super) fn refresh(&self) -> Result<Arc<AwsCredential>, String> {
         // Lock before checking, so that concurrent callers share one reload.
-        let mut load = self.load.lock();
+        let mut load = self.loader.lock();
         if self.is_due() {
             let loaded = (*load)();
             let mut cache = self.cache.lock();
@@ -143,7 +150,7 @@ impl RefreshingCredentials {
                     "could not refresh AWS credentials: using the previous ones while they are valid"
                 );
             }
-            cache.update(loaded, self.reload, self.clock.now());
+            cache.update(loaded, self.reload_policy, self.clock.now());
         }
         self.current()
     }
@@ -167,7 +174,7 @@ impl CredentialProvider for RefreshingCredentials {
             let is_due = self.is_due();
             let mut current = self.current();
             // While the cached credentials are valid, only one request waits for a slow load.
-            if is_due && (current.is_err() || !self.load.is_locked()) {
+            if is_due && (current.is_err() || !self.loader.is_locked()) {
                 let provider = self.clone();
                 current = tokio::task::spawn_blocking(move || provider.refresh()).await?;
             }

@@ -11,7 +11,7 @@ const EXPRESS_SESSION_TOKEN: &str = "x-amz-s3session-token";
 
 impl RequestCredential for AwsCredential {
     fn is_used_by(&self, request: &HttpRequest) -> bool {
-        let has_key = signer(request).is_some_and(|(key_id, _)| key_id == self.key_id);
+        let has_key = signature_scope(request).is_some_and(|scope| scope.key_id == self.key_id);
         has_key && header(request, SESSION_TOKEN) == self.token.as_deref()
     }
 
@@ -19,7 +19,7 @@ impl RequestCredential for AwsCredential {
         if request.headers().contains_key(EXPRESS_SESSION_TOKEN) {
             return None;
         }
-        let region = signer(&request)?.1.to_owned();
+        let region = signature_scope(&request)?.region.to_owned();
         let digest = payload_digest(&request);
 
         request.headers_mut().remove("authorization");
@@ -34,11 +34,16 @@ fn header<'a>(request: &'a HttpRequest, name: &str) -> Option<&'a str> {
     request.headers().get(name)?.to_str().ok()
 }
 
-/// Returns the access key ID and the region of a signature, whose scope is `KEY/DATE/REGION/s3/aws4_request`.
-fn signer(request: &HttpRequest) -> Option<(&str, &str)> {
+/// The parts of a signature's scope, `KEY/DATE/REGION/s3/aws4_request`, that identify its signer.
+struct SignatureScope<'a> {
+    key_id: &'a str,
+    region: &'a str,
+}
+
+fn signature_scope(request: &HttpRequest) -> Option<SignatureScope<'_>> {
     let (_, scope) = header(request, "authorization")?.split_once("Credential=")?;
     let mut parts = scope.split('/');
-    Some((parts.next()?, parts.nth(1)?))
+    Some(SignatureScope { key_id: parts.next()?, region: parts.nth(1)? })
 }
 
 /// Returns the SHA-256 digest of the payload, or `None` if the payload is unsigned.

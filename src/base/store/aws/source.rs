@@ -106,11 +106,11 @@ pub(super) fn from_profile(
 
 /// Returns the source that applies if no profile has credentials.
 fn without_profile(settings: &CloudClientSettings<Key>) -> Result<CredentialSource, String> {
-    let uri = settings.get(Key::ContainerCredentialsFullUri).ok_or_else(|| missing(settings))?;
+    let uri = settings.get(Key::ContainerCredentialsFullUri).ok_or_else(|| missing_credentials_advice(settings))?;
     Ok(CredentialSource::ContainerEndpoint(uri.to_owned()))
 }
 
-fn missing(settings: &CloudClientSettings<Key>) -> String {
+fn missing_credentials_advice(settings: &CloudClientSettings<Key>) -> String {
     let incomplete = if settings.has(Key::WebIdentityTokenFile) {
         "AWS_WEB_IDENTITY_TOKEN_FILE also requires AWS_ROLE_ARN. Alternatively, "
     } else {

@@ -80,9 +80,9 @@ fn split(node: NodeId, frame: &Bytes) -> Option<SplitAlterConfigsRequest> {
     for is_local in [&is_logger as &dyn Fn(&RequestedResourceId) -> bool, &is_this_broker] {
         // Moves the matching resources out of `request` into a request of their own.
         let part = error_response::remove(&mut *request, header.api_version, "resources", &mut |item| !is_local(item));
-        let Some((part, is_whole_request)) = part else { continue };
-        local_frames.push(frame_of(&*part, &header)?);
-        if is_whole_request {
+        let Some(part) = part else { continue };
+        local_frames.push(frame_of(&*part.request, &header)?);
+        if part.is_whole_request {
             return Some(SplitAlterConfigsRequest { header, local_frames, remaining_frame: None });
         }
     }

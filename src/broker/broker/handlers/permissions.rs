@@ -131,10 +131,10 @@ fn deny(
     code: ErrorCode,
     allows: &mut dyn FnMut(&RequestedResourceId) -> bool,
 ) -> Option<AccessDeniedResponse> {
-    let (mut removed, denies_whole_request) = error_response::remove(request, context.version, list, allows)?;
-    let response = error_response::refuse_items(api, &mut *removed, context.version, code);
+    let mut removed = error_response::remove(request, context.version, list, allows)?;
+    let response = error_response::refuse_items(api, &mut *removed.request, context.version, code);
     let response = response.unwrap_or_else(|| new_response(api));
-    Some(AccessDeniedResponse { response, denies_whole_request })
+    Some(AccessDeniedResponse { response, denies_whole_request: removed.is_whole_request })
 }
 
 /// Like [`deny`], for the resources of a config request. Each resource's type determines the required permission.

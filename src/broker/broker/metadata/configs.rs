@@ -336,12 +336,12 @@ pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogCon
 
 /// Returns a log's tiered storage settings.
 fn tiering(values: &ConfigValues) -> TieringConfig {
-    let (local_bytes, local_ms) = strandline_config::tiered::local_retention(values);
+    let local_limits = strandline_config::tiered::local_retention(values);
     let limit = |value: i64| (value >= 0).then_some(value);
     let bytes = |value: i64| u64::try_from(value).ok();
     TieringConfig {
-        local_bytes: bytes(local_bytes),
-        local_ms: limit(local_ms),
+        local_bytes: bytes(local_limits.bytes),
+        local_ms: limit(local_limits.ms),
         copy_lag_bytes: bytes(values.get(topic::REMOTE_COPY_LAG_BYTES)),
         copy_lag_ms: limit(values.get(topic::REMOTE_COPY_LAG_MS)),
         copy_disabled: values.get(topic::REMOTE_LOG_COPY_DISABLE),

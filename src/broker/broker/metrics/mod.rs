@@ -192,20 +192,20 @@ fn add_requests_of(name: &str, counts: &RequestCounts, samples: &mut MetricSampl
 }
 
 fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
-    let (topics, total) = counters.topics.all();
+    let report = counters.topics.all();
     let topics: BTreeMap<&str, &TopicTrafficCounters> =
-        topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
+        report.open_topics.iter().map(|(topic, traffic)| (topic.as_str(), &**traffic)).collect();
     for (flow, metric) in TOPIC_COUNTER_METRICS {
         // The total has an empty topic label.
-        samples.add(metric, &[""], total.get(flow));
+        samples.add(metric, &[""], report.total.get(flow));
         for (topic, traffic) in &topics {
             samples.add(metric, &[topic], traffic.get(flow));
         }
     }
 
-    for (listener, opened, open) in counters.connections.all() {
-        samples.add(Metric::Connections, &[&listener], open);
-        samples.add(Metric::ConnectionsCreated, &[&listener], opened);
+    for counts in counters.connections.all() {
+        samples.add(Metric::Connections, &[&counts.listener], counts.currently_open);
+        samples.add(Metric::ConnectionsCreated, &[&counts.listener], counts.total_opened);
     }
 
     samples.add(Metric::IsrShrinks, &[], counters.isr_shrinks.get());

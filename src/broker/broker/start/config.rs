@@ -43,7 +43,8 @@ impl StartupConfig {
         let bootstrap_servers = listener::bootstrap_servers(properties)?;
         let cordoned_dirs = properties.get(key::CORDONED_LOG_DIRS).join(",");
         rules::check_cordoned(&cordoned_dirs, properties)?;
-        let (controller_security, broker_security) = nodes::between(properties).map_err(|error| error.0)?;
+        let nodes::InterNodeSecurity { to_controllers: controller_security, to_brokers: broker_security } =
+            nodes::between(properties).map_err(|error| error.0)?;
         let sole_bootstrap_address = listener::names_itself_alone(properties)?;
         let data_dir = only_data_dir(&rules::data_dirs(properties))?;
         let inter_broker_listener = listener::inter_broker(properties)?;

@@ -91,6 +91,13 @@ pub enum DecodeErrorKind {
     TrailingBytes(usize),
 }
 
+/// The validated length of an array.
+pub(super) struct ArrayLength {
+    pub(super) count: usize,
+    /// The number of items to preallocate.
+    pub(super) initial_capacity: usize,
+}
+
 /// Reads one frame from start to end.
 ///
 /// The strings, bytes and records that it returns are slices of the frame, so any one of them keeps the whole frame in
@@ -271,13 +278,13 @@ impl Decoder {
 
     /// Reads an array's length, or `None` for a null array. The length is checked against the remaining bytes (each
     /// item takes at least `min_len` on the wire) and against the frame's memory budget (each item takes `item_size`
-    /// once decoded). Returns the length and the number of items to preallocate.
+    /// once decoded).
     pub(super) fn nullable_count(
         &mut self,
         flexible: bool,
         min_len: usize,
         item_size: usize,
-    ) -> Result<Option<(usize, usize)>, DecodeError> {
+    ) -> Result<Option<ArrayLength>, DecodeError> {
         let Some(count) = self.len(flexible, LengthWidth::Int32)? else { return Ok(None) };
 
         let remaining = self.remaining();
@@ -292,7 +299,7 @@ impl Decoder {
         }
 
         let initial_capacity = count.min(TRUSTED_BYTES / item_size.max(1));
-        Ok(Some((count, initial_capacity)))
+        Ok(Some(ArrayLength { count, initial_capacity }))
     }
 
     /// Returns the error for a null that `version` does not allow.

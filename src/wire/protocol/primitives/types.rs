@@ -6,6 +6,7 @@ use std::ops::Deref;
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
 
+use super::decoder::ArrayLength;
 use super::{
     DecodeError, Decoder, EncodeError, Encoder, LengthWidth, MessageVersion, NullableWireCodec, RandomSource, Str,
     WireCodec,
@@ -159,10 +160,9 @@ null_in_length! {
         (0..count).map(|_| T::sample(entropy, version)).collect()
     };
     |decoder, version| {
-        let Some((count, room)) = decoder.nullable_count(version.flexible, T::MIN_LEN, size_of::<T>())? else {
-            return Ok(None);
-        };
-        let mut items = Vec::with_capacity(room);
+        let length = decoder.nullable_count(version.flexible, T::MIN_LEN, size_of::<T>())?;
+        let Some(ArrayLength { count, initial_capacity }) = length else { return Ok(None) };
+        let mut items = Vec::with_capacity(initial_capacity);
         for _ in 0..count {
             items.push(T::read(decoder, version)?);
         }

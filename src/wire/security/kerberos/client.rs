@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
-use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage, Name};
+use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage, InitiatorStep, Name};
 use super::{NO_LAYER, NO_RULE, allows_no_security_layer, keytab, keytab_of, option, to_c_string};
 use crate::SecurityConfigError;
 use crate::jaas::JaasLoginModule;
@@ -146,7 +146,7 @@ impl KerberosInitiator {
         let credential = library.credential(name.as_ref(), GssCredentialUsage::Initiate, &store)?;
         let mut context = Context::new(library);
         let service = library.service(&self.service, host)?;
-        let (token, is_server_authenticated) = context.initiate(&credential, &service, &[])?;
+        let InitiatorStep { token, is_server_authenticated } = context.initiate(&credential, &service, &[])?;
 
         let stage = if is_server_authenticated {
             KerberosClientStage::SecurityLayerOffer
@@ -275,7 +275,7 @@ impl KerberosSaslClient {
     fn answer(&mut self, message: &[u8]) -> Result<Option<Vec<u8>>, KerberosError> {
         match self.stage {
             KerberosClientStage::ServerProof => {
-                let (token, is_server_authenticated) =
+                let InitiatorStep { token, is_server_authenticated } =
                     self.context.initiate(&self.credential, &self.service, message)?;
                 if is_server_authenticated {
                     self.stage = KerberosClientStage::SecurityLayerOffer;

@@ -326,19 +326,33 @@ owner!(
     Context, gss_delete_sec_context, null_mut()
 );
 
+/// The result of one step of the client's side of the handshake.
+pub(super) struct InitiatorStep {
+    /// The next token to send to the server.
+    pub(super) token: Vec<u8>,
+    pub(super) is_server_authenticated: bool,
+}
+
+/// The result of one step of the server's side of the handshake.
+pub(super) struct AcceptorStep {
+    /// The next token to send to the client.
+    pub(super) token: Vec<u8>,
+    /// The client's principal, once it is authenticated.
+    pub(super) principal: Option<String>,
+}
+
 impl Context {
     pub(super) fn new(library: &'static GssApiLibrary) -> Context {
         Context(library, null_mut())
     }
 
-    /// Processes the server's token, which is empty on the first call. Returns the client's next token, and whether the
-    /// server has proved its identity. The first call may block on the KDC.
+    /// Processes the server's token, which is empty on the first call. The first call may block on the KDC.
     pub(super) fn initiate(
         &mut self,
         credential: &Credential,
         service: &Name,
         token: &[u8],
-    ) -> Result<(Vec<u8>, bool), KerberosError> {
+    ) -> Result<InitiatorStep, KerberosError> {
         let library = self.0;
         let mechanism = GssOid::from_bytes(KERBEROS);
         let input = GssBuffer::from_bytes(token);
@@ -371,15 +385,11 @@ impl Context {
         if !continues && flags & MUTUAL == 0 {
             return Err(KerberosError::other("the broker has not proved its identity"));
         }
-        Ok((output, !continues))
+        Ok(InitiatorStep { token: output, is_server_authenticated: !continues })
     }
 
-    /// Processes the client's token. Returns the server's token, and the client's principal once it is authenticated.
-    pub(super) fn accept(
-        &mut self,
-        credential: &Credential,
-        token: &[u8],
-    ) -> Result<(Vec<u8>, Option<String>), KerberosError> {
+    /// Processes the client's token.
+    pub(super) fn accept(&mut self, credential: &Credential, token: &[u8]) -> Result<AcceptorStep, KerberosError> {
         let library = self.0;
         let input = GssBuffer::from_bytes(token);
         let mut minor = 0;
@@ -405,7 +415,7 @@ impl Context {
         };
         let output = library.take(output);
         if library.check(major, minor)? {
-            return Ok((output, None));
+            return Ok(AcceptorStep { token: output, principal: None });
         }
 
         let mut text = GssBuffer::empty();
@@ -417,7 +427,7 @@ impl Context {
 
         let principal =
             String::from_utf8(text).map_err(|_| KerberosError::other("the client's principal is not UTF-8"))?;
-        Ok((output, Some(principal)))
+        Ok(AcceptorStep { token: output, principal: Some(principal) })
     }
 
     /// Wraps a message with an integrity checksum, without encrypting it.

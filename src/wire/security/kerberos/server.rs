@@ -7,7 +7,7 @@ use std::ffi::CString;
 use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
-use super::library::{Context, Credential, GssApiLibrary, GssCredentialUsage};
+use super::library::{AcceptorStep, Context, Credential, GssApiLibrary, GssCredentialUsage};
 use super::rules::{KerberosPrincipal, KerberosPrincipalRules};
 use super::{NO_LAYER, NO_RULE, allows_no_security_layer, keytab, keytab_of, option};
 use crate::sasl::server::SaslResponse;
@@ -119,7 +119,7 @@ impl KerberosSaslServer {
         if message.is_empty() {
             return Err(refused(KerberosError::other("the client sent no ticket")));
         }
-        let (token, principal) = context.accept(&credential, message).map_err(refused)?;
+        let AcceptorStep { token, principal } = context.accept(&credential, message).map_err(refused)?;
         self.0 = match principal {
             None => KerberosServerStage::NextToken(context, credential),
             Some(principal) if token.is_empty() => {

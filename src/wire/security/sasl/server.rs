@@ -10,6 +10,7 @@ use strandline_common::ids::Timestamp;
 use super::{SaslMechanism, oauthbearer, plain, scram};
 use crate::Secret;
 use crate::delegation::DelegationTokenCredential;
+use crate::jwt::ValidatedToken;
 use crate::kerberos::{self, KerberosAcceptor};
 
 /// The credentials that a listener authenticates clients against.
@@ -32,7 +33,7 @@ pub trait SaslCredentialStore {
     ///
     /// # Errors
     /// The reason that the token was rejected, for the broker's log.
-    fn token(&self, token: &str, now: Timestamp) -> Result<(String, Timestamp), String>;
+    fn token(&self, token: &str, now: Timestamp) -> Result<ValidatedToken, String>;
 
     /// Returns the keytab and the rules for GSSAPI.
     fn kerberos(&self) -> Option<&KerberosAcceptor> {
@@ -207,8 +208,8 @@ impl SaslServerExchange {
             Err(error) => return SaslResponse::refused(self.mechanism, error.to_string()),
         };
         match accounts.token(presented.token.reveal(), now) {
-            Ok((user, expires)) => {
-                SaslResponse::Accepted { message: Vec::new(), user, expires: Some(expires), is_delegated: false }
+            Ok(ValidatedToken { user, expires_at }) => {
+                SaslResponse::Accepted { message: Vec::new(), user, expires: Some(expires_at), is_delegated: false }
             }
             Err(cause) => {
                 self.state = SaslExchangeState::TokenRefused(cause);
@@ -225,10 +226,10 @@ fn quoted(name: &str) -> String {
 
 fn answer_plain(message: &[u8], accounts: &dyn SaslCredentialStore) -> SaslResponse {
     match plain::read(message) {
-        Ok((user, password)) if accounts.is_password(user, password) => {
+        Ok(plain::PlainCredentials { user, password }) if accounts.is_password(user, password) => {
             SaslResponse::Accepted { message: Vec::new(), user: user.to_owned(), expires: None, is_delegated: false }
         }
-        Ok((user, _)) => {
+        Ok(plain::PlainCredentials { user, .. }) => {
             let cause = format!("{} does not exist, or its password is wrong", quoted(user));
             SaslResponse::refused(SaslMechanism::Plain, cause)
         }
@@ -323,8 +324,12 @@ mod tests {
             })
         }
 
-        fn token(&self, token: &str, _: Timestamp) -> Result<(String, Timestamp), String> {
-            if token == "good" { Ok(("app".to_owned(), 7)) } else { Err("it is not good".to_owned()) }
+        fn token(&self, token: &str, _: Timestamp) -> Result<ValidatedToken, String> {
+            if token == "good" {
+                Ok(ValidatedToken { user: "app".to_owned(), expires_at: 7 })
+            } else {
+                Err("it is not good".to_owned())
+            }
         }
     }
 
