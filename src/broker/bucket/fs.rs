@@ -12,7 +12,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use strandline_log::fs::{
-    DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, VolumeSpace, WeakMmapRef,
+    DirEntry, File, FileIdentity, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, VolumeSpace,
+    WeakMmapRef,
 };
 
 use crate::bucket::{ObjectStoreFs, ObjectStoreFsState};
@@ -135,9 +136,11 @@ impl FileSystem for ObjectStoreFs {
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let Some(name) = self.name(path) else { return self.local().stat(path) };
         let stat = |node: &DataDirEntry| match node {
-            DataDirEntry::Directory => FileStat { len: 0, modified: 0, is_linked: false, id: (u64::MAX, 0) },
+            DataDirEntry::Directory => {
+                FileStat { len: 0, modified: 0, is_linked: false, id: FileIdentity { device: u64::MAX, inode: 0 } }
+            }
             DataDirEntry::File(inode) => {
-                let id = (u64::MAX, Arc::as_ptr(inode).addr() as u64);
+                let id = FileIdentity { device: u64::MAX, inode: Arc::as_ptr(inode).addr() as u64 };
                 FileStat { len: inode.len(), modified: inode.modified(), is_linked: false, id }
             }
         };

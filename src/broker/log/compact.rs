@@ -45,9 +45,17 @@ use super::retention::RemovedSegments;
 use super::roll::SegmentRollJob;
 use super::segment::{self, EncodedIndexes, LOG, Segment};
 use super::transaction_index::{self, AbortedTxn};
+use crate::segment::SummarySource;
 use markers::SegmentCompactionOutcome;
 
 pub use rewrite::SegmentRewriter;
+
+/// Identifies an aborted transaction, in producer order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct AbortMarkerKey {
+    producer_id: ProducerId,
+    last_offset: Offset,
+}
 
 /// Segments that are due for compaction.
 #[derive(Debug)]
@@ -60,8 +68,8 @@ pub struct CompactionJob {
     file_cache: FileCache,
     dir: PathBuf,
     aborted: Vec<AbortedTxn>,
-    /// The first offset of each aborted transaction, keyed by producer id and last offset.
-    aborted_starts: BTreeMap<(ProducerId, Offset), Offset>,
+    /// The first offset of each aborted transaction.
+    aborted_starts: BTreeMap<AbortMarkerKey, Offset>,
     /// The last batch of each active producer.
     last_batches: HashMap<ProducerId, LastProducerBatch>,
     high_watermark: Offset,
@@ -122,9 +130,14 @@ impl CompactionJob {
 }
 
 impl CleanedSegments {
-    /// Returns the total size of the old segments and the size of the new segment, in bytes.
-    pub fn bytes(&self) -> (u64, u64) {
-        (self.source_segments.iter().map(|segment| segment.size()).sum(), self.size)
+    /// Returns the total size of the old segments, in bytes.
+    pub fn bytes_before(&self) -> u64 {
+        self.source_segments.iter().map(|segment| segment.size()).sum()
+    }
+
+    /// Returns the size of the new segment, in bytes.
+    pub fn bytes_after(&self) -> u64 {
+        self.size
     }
 }
 
@@ -174,7 +187,12 @@ impl Log {
             config: self.config.clone(),
             file_cache: self.file_cache.clone(),
             dir: self.dir.clone(),
-            aborted_starts: aborted.iter().map(|txn| ((txn.producer_id, txn.last_offset), txn.first_offset)).collect(),
+            aborted_starts: aborted
+                .iter()
+                .map(|txn| {
+                    (AbortMarkerKey { producer_id: txn.producer_id, last_offset: txn.last_offset }, txn.first_offset)
+                })
+                .collect(),
             aborted,
             last_batches: self.last_batches(),
             high_watermark,
@@ -344,7 +362,7 @@ impl Log {
         let base = cleaned.source_segments[0].base_offset();
         let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, cleaned.size, self.segment_config());
         segment.set_indexes(cleaned.indexes.clone());
-        segment.set_summary(ExpectedSegmentContents { end_offset, ..cleaned.summary.clone() }, true);
+        segment.set_summary(ExpectedSegmentContents { end_offset, ..cleaned.summary.clone() }, SummarySource::File);
 
         segment.flush_indexes(FsyncMode::Synced)?;
         fs.sync_dir(&self.dir)?;
@@ -391,9 +409,8 @@ impl Log {
         let mut report = CompactionReport { bytes_before: 0, bytes_after: 0, cleaned_to: 0 };
         let mut removed = Vec::new();
         while let Some(cleaned) = rewrite.next(&never_cancelled)? {
-            let (before, after) = cleaned.bytes();
-            report.bytes_before += before;
-            report.bytes_after += after;
+            report.bytes_before += cleaned.bytes_before();
+            report.bytes_after += cleaned.bytes_after();
             removed.extend(self.install(cleaned)?);
         }
 

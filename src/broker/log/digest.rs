@@ -9,6 +9,7 @@ use std::sync::Arc;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::Batch;
 
+use super::leader_epoch::LeaderEpochEntry;
 use super::order::OffsetOrderValidator;
 use super::segment::BatchInfo;
 
@@ -25,8 +26,8 @@ pub(crate) struct BatchHeadersDigest {
     /// Whether offsets are skipped, as in a compacted or mirrored log.
     pub(crate) has_gaps: bool,
     pub(crate) max_timestamp: Timestamp,
-    /// The start offset and leader epoch of each run of batches with the same epoch.
-    pub(crate) epochs: Arc<Vec<(Offset, LeaderEpoch)>>,
+    /// The start of each run of batches with the same epoch.
+    pub(crate) epochs: Arc<Vec<LeaderEpochEntry>>,
 }
 
 impl BatchHeadersDigest {
@@ -47,14 +48,15 @@ impl BatchHeadersDigest {
         self.has_gaps |= batch.base_offset != self.next_offset;
         self.next_offset = batch.last_offset + 1;
         self.max_timestamp = self.max_timestamp.max(batch.max_timestamp);
-        if self.epochs.last().is_none_or(|(_, epoch)| *epoch != batch.leader_epoch) {
-            Arc::make_mut(&mut self.epochs).push((batch.base_offset, batch.leader_epoch));
+        if self.epochs.last().is_none_or(|entry| entry.epoch != batch.leader_epoch) {
+            Arc::make_mut(&mut self.epochs)
+                .push(LeaderEpochEntry { epoch: batch.leader_epoch, start_offset: batch.base_offset });
         }
     }
 
     pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let later = self.epochs.partition_point(|(start, _)| *start <= offset);
-        self.epochs[..later].last().map(|(_, epoch)| *epoch)
+        let later = self.epochs.partition_point(|entry| entry.start_offset <= offset);
+        self.epochs[..later].last().map(|entry| entry.epoch)
     }
 }
 

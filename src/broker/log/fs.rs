@@ -75,6 +75,15 @@ pub struct DirEntry {
     pub is_link: bool,
 }
 
+/// Identifies a file, whatever its path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct FileIdentity {
+    /// The number of the device or volume.
+    pub device: u64,
+    /// The file's number on that device.
+    pub inode: u64,
+}
+
 /// The metadata of a file, read without opening it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FileStat {
@@ -85,8 +94,8 @@ pub struct FileStat {
     /// Whether the file has another hard link ([`FileSystem::link`]), so that a write would be visible through both
     /// names.
     pub is_linked: bool,
-    /// The device and inode numbers. Two paths with the same id refer to the same file.
-    pub id: (u64, u64),
+    /// Two paths with the same id refer to the same file.
+    pub id: FileIdentity,
 }
 
 /// A volume's capacity and free space, in bytes.

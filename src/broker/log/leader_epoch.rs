@@ -36,6 +36,20 @@ pub struct LeaderEpochEntry {
     pub start_offset: Offset,
 }
 
+/// A leader epoch and the offset at which it ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LeaderEpochEnd {
+    /// The leader epoch.
+    pub epoch: LeaderEpoch,
+    /// The offset after the epoch's last record.
+    pub end_offset: Offset,
+}
+
+impl LeaderEpochEnd {
+    /// The result for an unknown epoch, as in Kafka's OffsetForLeaderEpoch.
+    pub const UNDEFINED: LeaderEpochEnd = LeaderEpochEnd { epoch: -1, end_offset: -1 };
+}
+
 /// The leader epochs of a log, oldest first.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LeaderEpochs {
@@ -97,23 +111,23 @@ impl LeaderEpochs {
         self.entries.get(after.wrapping_sub(1)).map(|entry| entry.epoch)
     }
 
-    /// Returns the largest known epoch that is at most `epoch`, and its end offset. Returns (-1, -1) if there is none,
-    /// as Kafka's OffsetForLeaderEpoch does.
-    pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end_offset: Offset) -> (LeaderEpoch, Offset) {
+    /// Returns the largest known epoch that is at most `epoch`, and its end offset. Returns
+    /// [`LeaderEpochEnd::UNDEFINED`] if there is none.
+    pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end_offset: Offset) -> LeaderEpochEnd {
         if epoch < 0 {
-            return (-1, -1);
+            return LeaderEpochEnd::UNDEFINED;
         }
         if self.latest() == Some(epoch) {
-            return (epoch, log_end_offset);
+            return LeaderEpochEnd { epoch, end_offset: log_end_offset };
         }
 
         let after = self.entries.partition_point(|entry| entry.epoch <= epoch);
         match (self.entries.get(after), self.entries.get(after.wrapping_sub(1))) {
             // `epoch` is newer than all known epochs.
-            (None, _) => (-1, -1),
+            (None, _) => LeaderEpochEnd::UNDEFINED,
             // `epoch` is older than all known epochs, so it ended where the first known epoch starts.
-            (Some(higher), None) => (epoch, higher.start_offset),
-            (Some(higher), Some(floor)) => (floor.epoch, higher.start_offset),
+            (Some(higher), None) => LeaderEpochEnd { epoch, end_offset: higher.start_offset },
+            (Some(higher), Some(floor)) => LeaderEpochEnd { epoch: floor.epoch, end_offset: higher.start_offset },
         }
     }
 
@@ -241,7 +255,8 @@ mod tests {
     #[test]
     fn epoch_ends_where_the_next_epoch_starts() {
         let epochs = epochs(&[(1, 0), (3, 10), (4, 20)]);
-        let ends = [-1, 0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_offset_for(epoch, 25));
+        let ends =
+            [-1, 0, 1, 2, 3, 4, 5].map(|epoch| epochs.end_offset_for(epoch, 25)).map(|end| (end.epoch, end.end_offset));
         assert_eq!(ends, [(-1, -1), (0, 0), (1, 10), (1, 10), (3, 20), (4, 25), (-1, -1)]);
         assert_eq!([0, 9, 10, 99].map(|offset| epochs.epoch_for(offset)), [Some(1), Some(1), Some(3), Some(4)]);
     }

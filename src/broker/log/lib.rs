@@ -101,7 +101,7 @@ pub use roll::{FlushJob, FlushResult, SegmentRollJob};
 pub use scrub::LogScrubber;
 pub use shared::shared_offsets;
 pub use snapshot::{LogSnapshot, copy_log};
-pub use tier::{ClosedSegment, SegmentInfo, SegmentUploadJob, TieredLogStart};
+pub use tier::{ClosedSegment, MarkersToRewrite, SegmentInfo, SegmentUploadJob, TieredLogStart};
 pub use transaction_index::AbortedTxn;
 pub use trust::LogIntegrityMonitor;
 pub use verification::{FirstTxnBatch, TxnVerificationGuard};

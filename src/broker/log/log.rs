@@ -24,7 +24,7 @@ use super::manifest::ManifestState;
 use super::page_cache::LogReaderPositions;
 use super::partition_metadata;
 use super::pending_deletions::PendingDeletions;
-use super::producer_state::{GapRetryWindow, ProducerStates};
+use super::producer_state::{EndedTxn, GapRetryWindow, ProducerStates};
 use super::segment::{Segment, SegmentConfig};
 use super::verification::TxnVerifications;
 
@@ -135,8 +135,8 @@ pub(super) struct LogReadSnapshot {
     pub(super) log_end: Offset,
     /// The start of the first open transaction, or the log end offset.
     pub(super) last_stable: Offset,
-    /// The first offset and marker offset of each completed transaction whose marker may not be replicated yet.
-    pub(super) ended_txns: Option<Arc<[(Offset, Offset)]>>,
+    /// The completed transactions whose markers may not be replicated yet.
+    pub(super) ended_txns: Option<Arc<[EndedTxn]>>,
 }
 
 impl LogReadSnapshot {
@@ -144,8 +144,8 @@ impl LogReadSnapshot {
     /// An unreplicated marker does not count, because it could be lost in a leader change.
     pub(super) fn last_stable_below(&self, high_watermark: Offset) -> Offset {
         let undecided =
-            self.ended_txns.iter().flat_map(|ended| ended.iter()).filter(|(_, marker)| *marker >= high_watermark);
-        let undecided = undecided.map(|(first, _)| *first).min().unwrap_or(Offset::MAX);
+            self.ended_txns.iter().flat_map(|ended| ended.iter()).filter(|txn| txn.marker_offset >= high_watermark);
+        let undecided = undecided.map(|txn| txn.first_offset).min().unwrap_or(Offset::MAX);
         high_watermark.min(self.last_stable).min(undecided).max(self.log_start)
     }
 }
@@ -386,7 +386,7 @@ impl Log {
         *self.shared.view.write() = view;
     }
 
-    fn ended_txns(&self) -> Option<Arc<[(Offset, Offset)]>> {
+    fn ended_txns(&self) -> Option<Arc<[EndedTxn]>> {
         let ended = self.producers.ended_txns();
         (!ended.is_empty()).then(|| ended.into())
     }

@@ -25,14 +25,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, TryGetError};
-use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_common::ids::{Offset, Uuid};
 
 use super::digest::{BatchHeadersDigest, ExpectedSegmentContents};
 use super::error::StorageError;
 use super::fs::{FileSystem, FsyncMode, OpenMode, read_file, remove_if_exists, replace_file};
-use super::leader_epoch::LeaderEpochs;
+use super::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use super::log::Log;
-use super::segment::Segment;
+use super::segment::{Segment, SummarySource};
 use super::transaction_index::AbortedTxn;
 
 /// The file's name.
@@ -53,7 +53,7 @@ pub(crate) struct LogManifest {
     pub(crate) is_replicated: bool,
     pub(crate) topic_id: Uuid,
     aborted_crc: u32,
-    epochs: Vec<(Offset, LeaderEpoch)>,
+    epochs: Vec<LeaderEpochEntry>,
     pub(crate) segments: Vec<ManifestEntry>,
 }
 
@@ -207,7 +207,8 @@ impl LogManifest {
         };
 
         summary.end_offset = next_base.unwrap_or(summary.end_offset);
-        segment.set_summary(summary, entry.is_none());
+        let source = if entry.is_some() { SummarySource::Manifest } else { SummarySource::File };
+        segment.set_summary(summary, source);
         if is_damaged { segment.diagnose() } else { Ok(()) }
     }
 
@@ -219,7 +220,7 @@ impl LogManifest {
     /// Rebuilds the leader epochs, from the manifest for the synced offsets and from `segments` for later batches.
     pub(crate) fn leader_epochs(&self, segments: &[Arc<Segment>]) -> io::Result<LeaderEpochs> {
         let mut epochs = LeaderEpochs::new();
-        self.epochs.iter().for_each(|(offset, epoch)| epochs.assign(*epoch, *offset));
+        self.epochs.iter().for_each(|entry| epochs.assign(entry.epoch, entry.start_offset));
         for segment in segments {
             segment.visit_intact(self.offsets.end, |batch| {
                 epochs.record_recovered(batch.partition_leader_epoch(), batch.base_offset());
@@ -233,8 +234,8 @@ impl LogManifest {
     /// after `log_start`.
     pub(crate) fn matches_epochs(&self, epochs: &LeaderEpochs, log_start: Offset) -> bool {
         let offsets = self.offsets.start.max(log_start)..self.offsets.end;
-        let expected = |offset| self.epochs.iter().rfind(|(start, _)| *start <= offset).map(|(_, epoch)| *epoch);
-        let starts = self.epochs.iter().map(|(start, _)| *start);
+        let expected = |offset| self.epochs.iter().rfind(|entry| entry.start_offset <= offset).map(|entry| entry.epoch);
+        let starts = self.epochs.iter().map(|entry| entry.start_offset);
         let starts = starts.chain(epochs.entries().iter().map(|entry| entry.start_offset)).chain([offsets.start]);
         starts.filter(|start| offsets.contains(start)).all(|start| epochs.epoch_for(start) == expected(start))
     }
@@ -335,16 +336,18 @@ pub fn contradicts_topic_id(fs: &dyn FileSystem, dir: &Path) -> Result<bool, Sto
     Ok(!manifest.is_empty() && topic_id.is_some_and(|topic_id| topic_id != manifest.topic_id))
 }
 
-fn put_epochs(bytes: &mut Vec<u8>, epochs: &[(Offset, LeaderEpoch)]) {
+fn put_epochs(bytes: &mut Vec<u8>, epochs: &[LeaderEpochEntry]) {
     bytes.put_u32(epochs.len() as u32);
-    for (offset, epoch) in epochs {
-        bytes.put_i64(*offset);
-        bytes.put_i32(*epoch);
+    for entry in epochs {
+        bytes.put_i64(entry.start_offset);
+        bytes.put_i32(entry.epoch);
     }
 }
 
-fn get_epochs(bytes: &mut &[u8]) -> Result<Vec<(Offset, LeaderEpoch)>, TryGetError> {
-    (0..bytes.try_get_u32()?).map(|_| Ok((bytes.try_get_i64()?, bytes.try_get_i32()?))).collect()
+fn get_epochs(bytes: &mut &[u8]) -> Result<Vec<LeaderEpochEntry>, TryGetError> {
+    (0..bytes.try_get_u32()?)
+        .map(|_| Ok(LeaderEpochEntry { start_offset: bytes.try_get_i64()?, epoch: bytes.try_get_i32()? }))
+        .collect()
 }
 
 fn aborted_crc(aborted: &[AbortedTxn], offsets: &Range<Offset>) -> u32 {
@@ -469,7 +472,7 @@ impl Log {
             // While a transaction is in doubt, store a mismatching CRC so that the missing index entry is detected
             // again after a restart.
             aborted_crc: aborted_crc(&self.aborted_txns.read(), &offsets) ^ u32::from(is_in_doubt),
-            epochs: epochs.map(|entry| (entry.start_offset, entry.epoch)).collect(),
+            epochs: epochs.copied().collect(),
             offsets,
             segments,
         }

@@ -265,13 +265,22 @@ pub struct CompletedTxn {
     pub is_aborted: bool,
 }
 
+/// A completed transaction whose marker may not be replicated yet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct EndedTxn {
+    /// The offset of the transaction's first record.
+    pub first_offset: Offset,
+    /// The offset of its commit or abort marker.
+    pub marker_offset: Offset,
+}
+
 /// The state of all producers of a partition.
 #[derive(Debug, Clone, Default)]
 pub struct ProducerStates {
     producers: HashMap<ProducerId, ProducerStateEntry>,
     open_txns: BTreeSet<(Offset, ProducerId)>,
-    /// The first offset and marker offset of each completed transaction whose marker may not be replicated yet.
-    ended_txns: Vec<(Offset, Offset)>,
+    /// The completed transactions whose markers may not be replicated yet.
+    ended_txns: Vec<EndedTxn>,
     /// The time of each producer's last append, if its record timestamps are much older. Without this, a producer that
     /// backfills historical records would expire while still active, and its retries would be appended twice.
     late_appends: HashMap<ProducerId, Timestamp>,
@@ -463,7 +472,7 @@ impl ProducerStates {
 
         let first_offset = entry.current_txn_first_offset.take()?;
         self.open_txns.remove(&(first_offset, producer_id));
-        self.ended_txns.push((first_offset, offset));
+        self.ended_txns.push(EndedTxn { first_offset, marker_offset: offset });
         Some(CompletedTxn { producer_id, first_offset, last_offset: offset, is_aborted })
     }
 
@@ -472,14 +481,14 @@ impl ProducerStates {
         self.open_txns.first().map(|(offset, _)| *offset)
     }
 
-    /// Returns the first offset and marker offset of each completed transaction whose marker may not be replicated yet.
-    pub(crate) fn ended_txns(&self) -> &[(Offset, Offset)] {
+    /// Returns the completed transactions whose markers may not be replicated yet.
+    pub(crate) fn ended_txns(&self) -> &[EndedTxn] {
         &self.ended_txns
     }
 
     /// Stops tracking completed transactions whose markers are below the high watermark.
     pub(crate) fn release_replicated_txns(&mut self, high_watermark: Offset) {
-        self.ended_txns.retain(|(_, marker)| *marker >= high_watermark);
+        self.ended_txns.retain(|txn| txn.marker_offset >= high_watermark);
     }
 
     /// Returns one past the highest offset that this state refers to.

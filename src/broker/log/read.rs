@@ -157,9 +157,9 @@ impl LogReader {
         }
 
         self.shared.readers.read_at(offset);
-        let read_result = |records, has_more| LogReadResult {
-            records,
-            has_more,
+        let empty_result = LogReadResult {
+            records: Bytes::new(),
+            has_more: false,
             log_start_offset: view.log_start,
             log_end_offset: view.log_end,
             last_stable_offset: view.last_stable,
@@ -168,7 +168,7 @@ impl LogReader {
         };
         let upper_bound = upper_bound.min(view.log_end);
         if offset >= upper_bound {
-            return Ok(read_result(Bytes::new(), false));
+            return Ok(empty_result);
         }
 
         let first = view.segments.partition_point(|segment| segment.base_offset() <= offset).saturating_sub(1);
@@ -187,10 +187,10 @@ impl LogReader {
             // Compaction may have removed all batches from `offset` to the segment's end.
             if let Some(SegmentBatches { records, has_more }) = records {
                 let continues = view.segments.get(index + 1).is_some_and(|next| next.base_offset() < upper_bound);
-                return Ok(read_result(records, has_more || continues));
+                return Ok(LogReadResult { records, has_more: has_more || continues, ..empty_result });
             }
         }
-        Ok(read_result(Bytes::new(), false))
+        Ok(empty_result)
     }
 
     /// Returns the first record at or after `timestamp`, or `None` if there is none.

@@ -218,6 +218,12 @@ impl ReadOnlyDataDir {
     }
 }
 
+struct SegmentFile {
+    path: PathBuf,
+    /// Whether this is a `.log.swap` file, whose indexes must be rebuilt.
+    is_swapped: bool,
+}
+
 /// Loads the log in one partition's directory.
 struct ReadOnlyLogLoader<'a> {
     file_cache: &'a FileCache,
@@ -295,8 +301,8 @@ impl ReadOnlyLogLoader<'_> {
         self.report.notes.push(text);
     }
 
-    /// Returns the path of each segment by base offset, and whether its indexes must be rebuilt.
-    fn files(&self) -> Result<BTreeMap<Offset, (PathBuf, bool)>, StorageError> {
+    /// Returns the file of each segment, by base offset.
+    fn files(&self) -> Result<BTreeMap<Offset, SegmentFile>, StorageError> {
         let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
         let DirectoryListing { kept_files, swap_files, .. } = classify_files(entries);
         let swapped_offsets = swapped_range(self.file_cache, &self.dir, &swap_files)?;
@@ -305,7 +311,7 @@ impl ReadOnlyLogLoader<'_> {
                 return None;
             }
             let base = base_of(name)?;
-            Some((base, (self.dir.join(name), suffix != LOG)))
+            Some((base, SegmentFile { path: self.dir.join(name), is_swapped: suffix != LOG }))
         };
         let kept_files =
             kept_files.iter().filter_map(|name| named(name, LOG)).filter(|(base, _)| !swapped_offsets.contains(base));
@@ -317,7 +323,7 @@ impl ReadOnlyLogLoader<'_> {
     fn segments(&mut self, clean_end: Option<Offset>) -> Result<Vec<Arc<Segment>>, StorageError> {
         let mut files = self.files()?;
         let mut sizes = BTreeMap::new();
-        for (base, (path, _)) in &files {
+        for (base, SegmentFile { path, .. }) in &files {
             let stat = self.file_cache.fs().stat(path).map_err(StorageError::io("reading", path))?;
             sizes.insert(*base, stat.map_or(0, |stat| stat.len));
         }
@@ -327,12 +333,12 @@ impl ReadOnlyLogLoader<'_> {
             sizes.remove(&base);
         }
         for base in self.manifest.mark_missing(|base| files.contains_key(&base)) {
-            files.insert(base, (segment::path(&self.dir, base, LOG), false));
+            files.insert(base, SegmentFile { path: segment::path(&self.dir, base, LOG), is_swapped: false });
         }
 
         let files = Vec::from_iter(files);
         let mut segments = Vec::with_capacity(files.len());
-        for (index, (base, (path, is_swapped))) in files.iter().enumerate() {
+        for (index, (base, SegmentFile { path, is_swapped })) in files.iter().enumerate() {
             let next = files.get(index + 1).map(|(next, _)| *next);
             let size = sizes.get(base).copied().unwrap_or(0);
             if self.is_strict

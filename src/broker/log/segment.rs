@@ -31,6 +31,7 @@ use strandline_record::{Batch, batches};
 
 pub(crate) use self::indexes::EncodedIndexes;
 use self::integrity::SegmentIntegrity;
+pub(crate) use self::integrity::SummarySource;
 pub(crate) use self::reads::{SegmentBatches, SegmentReadParams};
 use super::error::StorageError;
 use super::fs::file_cache::{CachedFile, FileCache};
@@ -62,6 +63,14 @@ const FULL_SLACK_DIVISOR: u64 = 32;
 /// Returns the path of a segment's file.
 pub(crate) fn path(dir: &Path, base_offset: Offset, suffix: &str) -> PathBuf {
     dir.join(format!("{base_offset:020}{suffix}"))
+}
+
+/// Whether a segment's files can be trusted from an earlier run.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SegmentOrigin {
+    /// Any index files are ignored, and the directory entry is not assumed to be synced.
+    Fresh,
+    Existing,
 }
 
 /// One segment, shared by the readers and the writer.
@@ -113,11 +122,11 @@ impl Segment {
         base_offset: Offset,
         size: u64,
         segment_config: SegmentConfig,
-        fresh: bool,
+        origin: SegmentOrigin,
     ) -> Segment {
         let file = |suffix| file_cache.handle(path(dir, base_offset, suffix));
         // An empty segment's index files may be left over from before a truncation, so ignore them.
-        let is_unindexed = fresh || size == 0;
+        let is_unindexed = origin == SegmentOrigin::Fresh || size == 0;
 
         Segment {
             base_offset,
@@ -130,7 +139,7 @@ impl Segment {
             map_len: segment_config.map_len,
             index_interval: segment_config.index_interval,
             // An empty segment's directory entry may not have been synced when the log was closed.
-            has_unsynced_dir_entry: AtomicBool::new(fresh || size == 0),
+            has_unsynced_dir_entry: AtomicBool::new(origin == SegmentOrigin::Fresh || size == 0),
             has_aborted: AtomicBool::new(false),
             is_preallocated: AtomicBool::new(false),
             integrity: SegmentIntegrity::new(base_offset, size),
@@ -144,7 +153,7 @@ impl Segment {
         base_offset: Offset,
         segment_config: SegmentConfig,
     ) -> Segment {
-        Segment::new(file_cache, dir, base_offset, 0, segment_config, true)
+        Segment::new(file_cache, dir, base_offset, 0, segment_config, SegmentOrigin::Fresh)
     }
 
     /// Creates the segment's empty file, whose name preserves the log end offset if all earlier batches are removed.
@@ -160,7 +169,7 @@ impl Segment {
         size: u64,
         segment_config: SegmentConfig,
     ) -> Segment {
-        Segment::new(file_cache, dir, base_offset, size, segment_config, false)
+        Segment::new(file_cache, dir, base_offset, size, segment_config, SegmentOrigin::Existing)
     }
 
     /// Opens a segment from the file at an arbitrary path, `log`, ignoring any index files.
@@ -171,8 +180,14 @@ impl Segment {
         size: u64,
         segment_config: SegmentConfig,
     ) -> Segment {
-        let mut segment =
-            Segment::new(file_cache, log.parent().unwrap_or(Path::new("")), base, size, segment_config, true);
+        let mut segment = Segment::new(
+            file_cache,
+            log.parent().unwrap_or(Path::new("")),
+            base,
+            size,
+            segment_config,
+            SegmentOrigin::Fresh,
+        );
         segment.log = file_cache.handle(log);
         segment
     }
@@ -185,7 +200,7 @@ impl Segment {
         size: u64,
         segment_config: SegmentConfig,
     ) -> Segment {
-        Segment::new(file_cache, dir, base, size, segment_config, true)
+        Segment::new(file_cache, dir, base, size, segment_config, SegmentOrigin::Fresh)
     }
 
     /// The offset in the segment's name.

@@ -78,6 +78,15 @@ pub struct ClosedSegment {
     pub producers: Vec<u8>,
 }
 
+/// What a leader needs to rewrite the transaction markers that were lost with its disk.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MarkersToRewrite {
+    /// The leader's epoch.
+    pub leader_epoch: LeaderEpoch,
+    /// The aborted transactions of the last uploaded segment.
+    pub aborted_txns: Vec<AbortedTxn>,
+}
+
 /// The initial state of a local log whose earlier records are in the object store.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TieredLogStart {
@@ -89,9 +98,9 @@ pub struct TieredLogStart {
     pub epochs: Vec<LeaderEpochEntry>,
     /// The producer state at `offset`, encoded as a producer snapshot.
     pub producers: Vec<u8>,
-    /// For a leader, its epoch and the last uploaded segment's aborted transactions. A segment is only uploaded once
-    /// its transactions are complete, but their markers may have been lost with the disk, so the leader rewrites them.
-    pub markers: Option<(LeaderEpoch, Vec<AbortedTxn>)>,
+    /// Set for a leader. A segment is only uploaded once its transactions are complete, but their markers may have been
+    /// lost with the disk, so the leader rewrites them.
+    pub markers: Option<MarkersToRewrite>,
 }
 
 impl TieredLogStart {
@@ -228,7 +237,9 @@ impl Log {
         self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Synced)?;
 
         self.reload_producers(now)?;
-        markers.as_ref().map_or(Ok(()), |(epoch, aborted)| self.end_transactions(*epoch, aborted, now))
+        markers
+            .as_ref()
+            .map_or(Ok(()), |markers| self.end_transactions(markers.leader_epoch, &markers.aborted_txns, now))
     }
 
     /// Writes a marker for each open transaction, aborting the transactions in `aborted` and committing the rest.

@@ -21,8 +21,14 @@ use super::log::{ActiveSegment, Log};
 use super::producer_recovery::{MissingSnapshot, find_producers, load_producers};
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
-use super::segment::{self, LOG, Segment};
+use super::segment::{self, LOG, Segment, SummarySource};
 use super::segment_checkpoint::SegmentCheckpoint;
+
+/// A copy of the batches of a segment that survive a truncation.
+struct SegmentPrefixCopy {
+    path: PathBuf,
+    size: u64,
+}
 
 impl Log {
     /// Truncates the log so that it ends at `offset`. If `offset` is inside a batch, the entire batch is removed.
@@ -64,8 +70,8 @@ impl Log {
             self.restart(offset, log_start, now)?;
         } else {
             SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
-            let (copy_path, size) = self.copy_before(offset)?;
-            self.truncate_segments(offset, &copy_path, size, now).inspect_err(|_| self.has_failed = true)?;
+            let copy = self.copy_before(offset)?;
+            self.truncate_segments(offset, &copy.path, copy.size, now).inspect_err(|_| self.has_failed = true)?;
         }
 
         if !producers.is_empty() && self.log_end == offset {
@@ -81,15 +87,14 @@ impl Log {
         self.reload_producers(now)
     }
 
-    /// Copies the batches before `offset` from the segment that will become the active segment. Returns the copy's path
-    /// and length.
-    fn copy_before(&self, offset: Offset) -> Result<(PathBuf, u64), StorageError> {
+    /// Copies the batches before `offset` from the segment that will become the active segment.
+    fn copy_before(&self, offset: Offset) -> Result<SegmentPrefixCopy, StorageError> {
         let index = self.segments.partition_point(|segment| segment.base_offset() < offset).saturating_sub(1);
         let old = &self.segments[index];
         let copy_path = with_suffix(&segment::path(&self.dir, old.base_offset(), LOG), ".cleaned");
 
         match self.write_prefix(old, offset, &copy_path) {
-            Ok(size) => Ok((copy_path, size)),
+            Ok(size) => Ok(SegmentPrefixCopy { path: copy_path, size }),
             Err(source) => {
                 // If this fails, the file is removed when the log is next opened.
                 let _ = remove_if_exists(self.file_cache.fs().as_ref(), &copy_path);
@@ -161,7 +166,7 @@ impl Log {
 
         let base = old.base_offset();
         let segment = Segment::open_unindexed(&self.file_cache, &self.dir, base, size, self.segment_config());
-        segment.set_summary(segment.summarize(ExpectedSegmentContents::empty(base))?, true);
+        segment.set_summary(segment.summarize(ExpectedSegmentContents::empty(base))?, SummarySource::File);
         segment.rebuild_indexes()?;
         segment.spill_indexes();
         Ok(segment)

@@ -214,6 +214,24 @@ pub enum MetadataImageError {
     TopicExists(String),
 }
 
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ScramKey {
+    pub(super) user: String,
+    /// Kafka's mechanism code.
+    pub(super) mechanism: i8,
+}
+
+/// A user's SCRAM credential for one mechanism.
+#[derive(Debug, Clone, Copy)]
+pub struct ScramUser<'a> {
+    /// The user's name.
+    pub name: &'a str,
+    /// Kafka's mechanism code.
+    pub mechanism: i8,
+    /// The credential.
+    pub credential: &'a StoredScramCredential,
+}
+
 /// The state of the whole cluster, built by applying metadata records.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct MetadataImage {
@@ -230,8 +248,7 @@ pub struct MetadataImage {
     partition_count: usize,
     acls: Acls,
     quotas: ClientQuotasImage,
-    /// SCRAM credentials, keyed by user name and Kafka's mechanism code.
-    pub(super) scram: BTreeMap<(String, i8), StoredScramCredential>,
+    pub(super) scram: BTreeMap<ScramKey, StoredScramCredential>,
     delegation_tokens: DelegationTokens,
     /// Records from Apache Kafka that this cluster does not use, in order. A snapshot keeps them.
     pub(super) unknown_records: Vec<OpaqueMetadataRecord>,
@@ -345,12 +362,12 @@ impl MetadataImage {
 
     /// Returns a user's SCRAM credential for the given hash algorithm.
     pub fn scram(&self, hash: ScramHashAlgorithm, user: &str) -> Option<&StoredScramCredential> {
-        self.scram.get(&(user.to_owned(), scram_code(hash)))
+        self.scram.get(&ScramKey { user: user.to_owned(), mechanism: scram_code(hash) })
     }
 
-    /// Iterates over all SCRAM credentials, as (user, Kafka's mechanism code, credential).
-    pub fn scram_users(&self) -> impl Iterator<Item = (&str, i8, &StoredScramCredential)> {
-        self.scram.iter().map(|((user, mechanism), credential)| (user.as_str(), *mechanism, credential))
+    /// Iterates over all SCRAM credentials.
+    pub fn scram_users(&self) -> impl Iterator<Item = ScramUser<'_>> {
+        self.scram.iter().map(|(key, credential)| ScramUser { name: &key.user, mechanism: key.mechanism, credential })
     }
 
     /// Returns the delegation tokens.
@@ -417,10 +434,10 @@ impl MetadataImage {
                     stored_key: user.stored_key.to_vec(),
                     server_key: user.server_key.to_vec(),
                 };
-                self.scram.insert((user.name.to_string(), user.mechanism), credential);
+                self.scram.insert(ScramKey { user: user.name.to_string(), mechanism: user.mechanism }, credential);
             }
             MetadataRecord::RemoveUserScram(user) => {
-                self.scram.remove(&(user.name.to_string(), user.mechanism));
+                self.scram.remove(&ScramKey { user: user.name.to_string(), mechanism: user.mechanism });
             }
             MetadataRecord::DelegationToken(token) => {
                 // Preserve a token whose principals only a later version can parse.

@@ -48,7 +48,7 @@ impl MetadataImage {
         }
 
         let users = self.scram_users();
-        records.extend(users.map(|(user, mechanism, credential)| credential_record(user, mechanism, credential)));
+        records.extend(users.map(|user| credential_record(user.name, user.mechanism, user.credential)));
         records.extend(self.delegation_tokens().iter().map(|token| MetadataRecord::DelegationToken(token.record())));
         records.extend(self.counters_record());
         records.extend(self.acls().entries().map(|(id, acl)| acls::record(acl, id)));

@@ -198,10 +198,10 @@ fn per_broker_config_overrides_cluster_default() {
 #[test]
 fn producer_id_blocks_do_not_overlap() {
     let mut image = cluster();
-    let (first, count, record) = plan::allocate_producer_ids(&image, 1, 0);
-    apply(&mut image, vec![record]);
-    let (next, _, _) = plan::allocate_producer_ids(&image, 1, 0);
-    assert_eq!((first, next), (0, count));
+    let first = plan::allocate_producer_ids(&image, 1, 0);
+    apply(&mut image, vec![first.record]);
+    let next = plan::allocate_producer_ids(&image, 1, 0);
+    assert_eq!((first.first_id, next.first_id), (0, first.len));
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_snapshot_restores_the_same_image() {
         ..Default::default()
     };
     apply(&mut image, vec![MetadataRecord::PartitionChange(moved)]);
-    let (_, _, ids) = plan::allocate_producer_ids(&image, 1, 0);
+    let ids = plan::allocate_producer_ids(&image, 1, 0).record;
     apply(&mut image, vec![ids]);
     // Add records from Apache Kafka: a controller registration, a group config, and a NoOpRecord, which snapshots drop.
     let controller = Bytes::from_static(&[1, 27, 0, 42, 42]);

@@ -206,7 +206,8 @@ impl ReplicaManager {
 
         let mut rewrite = compaction.read(max_key_bytes, stop)?;
         while let Some(cleaned) = rewrite.next(stop)? {
-            let (before, after) = cleaned.bytes();
+            let before = cleaned.bytes_before();
+            let after = cleaned.bytes_after();
             let (removed, delay) = partition
                 .with_log(|log| log.install(cleaned).map(|removed| (removed, log.config().file_delete_delay_ms)))?;
             // The segments changed during the rewrite. The next round will handle the new ones.

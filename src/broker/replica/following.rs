@@ -12,6 +12,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_log::leader_epoch::LeaderEpochEnd;
 use strandline_log::{AppendError, Log, TieredLogStart};
 use strandline_metrics::traffic::TopicCounterKind;
 use strandline_record::batches;
@@ -160,7 +161,8 @@ impl Partition {
     ) -> Result<FetchPosition, FollowerAppendError> {
         let inner = self.lock_as_follower(requested)?;
         let log_end = inner.log.log_end_offset();
-        let (local_epoch, local_end) = inner.log.leader_epochs().end_offset_for(epoch, log_end);
+        let LeaderEpochEnd { epoch: local_epoch, end_offset: local_end } =
+            inner.log.leader_epochs().end_offset_for(epoch, log_end);
         let truncation_offset = match local_epoch {
             // This log has neither the epoch nor an earlier one.
             -1 => leader_end,

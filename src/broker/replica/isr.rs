@@ -29,6 +29,7 @@ mod slowness;
 use std::time::Duration;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
+use strandline_metadata::plan::IsrMember;
 use strandline_protocol::ErrorCode;
 
 use self::slowness::FollowerLag;
@@ -69,7 +70,7 @@ pub(super) struct IsrProposal {
     pub(super) leader_epoch: LeaderEpoch,
     pub(super) partition_epoch: i32,
     /// The in-sync replicas with their broker epochs; -1 for the leader itself and for followers that did not send one.
-    pub(super) isr: Vec<(NodeId, i64)>,
+    pub(super) isr: Vec<IsrMember>,
 }
 
 /// The partition's state at the controller.
@@ -421,7 +422,7 @@ impl LeaderState {
         let proposal = IsrProposal {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
-            isr: isr.iter().map(|node| (*node, broker_epoch_of(node))).collect(),
+            isr: isr.iter().map(|node| IsrMember { id: *node, broker_epoch: broker_epoch_of(node) }).collect(),
         };
 
         self.pending_proposal =

@@ -504,11 +504,9 @@ impl Partition {
     pub fn end_offset_for(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
         let inner = self.inner.lock();
         let start = inner.log.log_start_offset();
-        match inner.log.leader_epochs().end_offset_for(epoch, inner.log.log_end_offset()) {
-            // For an epoch whose records were all deleted, return the log start offset.
-            (found_epoch, end) if found_epoch >= 0 && end <= start => (epoch, start),
-            found => found,
-        }
+        let found = inner.log.leader_epochs().end_offset_for(epoch, inner.log.log_end_offset());
+        // For an epoch whose records were all deleted, return the log start offset.
+        if found.epoch >= 0 && found.end_offset <= start { (epoch, start) } else { (found.epoch, found.end_offset) }
     }
 
     /// Returns whether a leader's high watermark has not reached the start of its epoch, so it does not yet know which

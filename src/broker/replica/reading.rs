@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset};
+use strandline_log::leader_epoch::LeaderEpochEnd;
 use strandline_log::{AbortedTxn, Log, ReadError};
 
 use super::error::FetchError;
@@ -61,7 +62,7 @@ pub struct FetchResult {
     /// The log start offset.
     pub log_start_offset: Offset,
     /// The end of the client's last epoch on this broker, if the client has records beyond it.
-    pub diverging_epoch: Option<(LeaderEpoch, Offset)>,
+    pub diverging_epoch: Option<LeaderEpochEnd>,
     /// The aborted transactions that overlap `records`. Empty unless the fetch is read_committed.
     pub aborted: Vec<AbortedTxn>,
     /// Whether the fetching follower is in sync. Always true for other clients.
@@ -261,22 +262,18 @@ impl Partition {
     }
 
     /// Returns the diverging epoch and its end offset, if the client has records that this log does not.
-    fn diverging_epoch(
-        &self,
-        log: &Log,
-        params: &PartitionReadParams,
-    ) -> Result<Option<(LeaderEpoch, Offset)>, FetchError> {
+    fn diverging_epoch(&self, log: &Log, params: &PartitionReadParams) -> Result<Option<LeaderEpochEnd>, FetchError> {
         let log_start_offset = log.log_start_offset();
         let log_end_offset = log.log_end_offset();
-        let (epoch, end) = log.leader_epochs().end_offset_for(params.last_fetched_epoch, log_end_offset);
-        if epoch < 0 || end < 0 {
+        let end = log.leader_epochs().end_offset_for(params.last_fetched_epoch, log_end_offset);
+        if end.epoch < 0 || end.end_offset < 0 {
             return Err(FetchError::UnknownEpoch(params.last_fetched_epoch));
         }
         if params.offset < log_start_offset {
             let offset = params.offset;
             return Err(ReadError::OffsetOutOfRange { offset, log_start_offset, log_end_offset }.into());
         }
-        Ok((epoch < params.last_fetched_epoch || end < params.offset).then_some((epoch, end)))
+        Ok((end.epoch < params.last_fetched_epoch || end.end_offset < params.offset).then_some(end))
     }
 
     fn empty_result(&self) -> FetchResult {

@@ -11,6 +11,7 @@ use strandline_common::clock::SharedClock;
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition, Uuid};
 use strandline_log::StorageError;
 use strandline_log::fs::{RemoteFs, SharedFs};
+use strandline_metadata::plan::IsrMember;
 use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
@@ -47,7 +48,7 @@ pub struct IsrChangeRequest {
     pub partition_epoch: i32,
     /// The in-sync replicas with their broker epochs; -1 for this broker itself, and for followers that did not send
     /// one.
-    pub isr: Vec<(NodeId, i64)>,
+    pub isr: Vec<IsrMember>,
 }
 
 /// State that all partitions share; see [the module](self).

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
-use strandline_log::first_record;
 use strandline_log::{AbortedTxn, TieredLogStart, TimestampAndOffset};
+use strandline_log::{MarkersToRewrite, first_record};
 use strandline_record::{Batch, LOG_OVERHEAD, batches};
 
 use super::files::{RemoteSegmentStore, RemoteStorageError};
@@ -268,7 +268,8 @@ impl RemoteLog<'_> {
         if !segment.object.starts_with(&format!("{name}/")) {
             start.forget_producers().map_err(damaged)?;
         }
-        start.markers = leader_epoch.map(|epoch| (epoch, tail.aborted.clone()));
+        start.markers =
+            leader_epoch.map(|leader_epoch| MarkersToRewrite { leader_epoch, aborted_txns: tail.aborted.clone() });
         Ok(Some(start))
     }
 }

@@ -382,7 +382,7 @@ impl World {
 
         let answer = match partition.fetch_as_replica(replica, fetch_from, now) {
             Ok(fetched) => match fetched.diverging_epoch {
-                Some((epoch, end)) => Answer::Diverging(epoch, end),
+                Some(end) => Answer::Diverging(end.epoch, end.end_offset),
                 None => Answer::Records(LeaderFetchData {
                     // The records are memory-mapped from a disk that may lose power, so the message needs its own copy.
                     records: bytes::Bytes::copy_from_slice(&fetched.records),

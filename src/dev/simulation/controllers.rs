@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_metadata::image::PartitionImage;
-use strandline_metadata::plan::{self, AlterIsr, CorruptReplicaReports, ReportedReplicaLogEnds};
+use strandline_metadata::plan::{self, AlterIsr, CorruptReplicaReports, IsrMember, ReportedReplicaLogEnds};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_replica::{IsrChangeRequest, IsrState};
@@ -228,7 +228,10 @@ impl World {
 
 /// Converts a broker's ISR request to the controller's type.
 fn alteration(from: NodeId, epoch: i64, request: &IsrChangeRequest) -> AlterIsr {
-    let isr = request.isr.iter().map(|(id, known)| (*id, if *id == from { epoch } else { *known }));
+    let isr = request
+        .isr
+        .iter()
+        .map(|member| if member.id == from { IsrMember { id: from, broker_epoch: epoch } } else { *member });
     AlterIsr {
         leader: from,
         broker_epoch: epoch,

@@ -82,7 +82,8 @@ impl SharedDir {
     fn open(path: &Path, mode: OpenMode) -> io::Result<SharedDir> {
         let fs = PinnedDirFs::new(RealFs::shared(), path, OPEN_LOCK);
         let lock_file = fs.open(&path.join(OPEN_LOCK), mode)?;
-        Ok(SharedDir { path: path.to_owned(), id: fs.pin()?, fs, _lock_file: lock_file })
+        let identity = fs.pin()?;
+        Ok(SharedDir { path: path.to_owned(), id: (identity.device, identity.inode), fs, _lock_file: lock_file })
     }
 
     /// Returns the path at which the directory was opened.

@@ -30,8 +30,8 @@ pub(super) async fn handle(
             let message = format!("broker {id} is not registered at epoch {epoch}");
             return Err(ApiError::new(ErrorCode::STALE_BROKER_EPOCH, message));
         }
-        let (first, count, record) = plan::allocate_producer_ids(image, id, epoch);
-        Ok(((first, count), vec![record]))
+        let block = plan::allocate_producer_ids(image, id, epoch);
+        Ok(((block.first_id, block.len), vec![block.record]))
     };
 
     match metadata.change(decide).await {

@@ -10,7 +10,7 @@
 //!   other rules      in `metadata/plan/failover.rs`; the response contains the partition's resulting state
 
 use strandline_common::ids::{NodeId, Uuid};
-use strandline_metadata::plan::{self, AlterIsr};
+use strandline_metadata::plan::{self, AlterIsr, IsrMember};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::alter_partition::{
@@ -96,20 +96,21 @@ fn check_recovery(partition: &PartitionData, alteration: &AlterIsr) -> Result<()
     if partition.leader_recovery_state == 0 || alteration.isr.len() == 1 {
         return Ok(());
     }
-    let message = format!(
-        "a recovering leader requested the ISR {:?}: it must contain only the \
-                            leader",
-        alteration.isr
-    );
+    let isr: Vec<_> = alteration.isr.iter().map(|member| (member.id, member.broker_epoch)).collect();
+    let message = format!("a recovering leader requested the ISR {isr:?}: it must contain only the leader");
     Err(ApiError::new(ErrorCode::INVALID_REQUEST, message))
 }
 
 fn to_alter_isr(leader: (i32, i64), topic_id: Uuid, partition: &PartitionData, with_epochs: bool) -> AlterIsr {
     let isr = if with_epochs {
-        partition.new_isr_with_epochs.iter().map(|replica| (replica.broker_id, replica.broker_epoch)).collect()
+        partition
+            .new_isr_with_epochs
+            .iter()
+            .map(|replica| IsrMember { id: replica.broker_id, broker_epoch: replica.broker_epoch })
+            .collect()
     } else {
         // Before version 3, the replicas' broker epochs are unknown (-1).
-        partition.new_isr.iter().map(|id| (*id, -1)).collect()
+        partition.new_isr.iter().map(|id| IsrMember { id: *id, broker_epoch: -1 }).collect()
     };
     let (leader, broker_epoch) = leader;
     AlterIsr {

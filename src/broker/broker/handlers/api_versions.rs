@@ -55,8 +55,10 @@ pub(super) async fn handle(
     }
 
     let (supported, finalized): (Vec<_>, Vec<_>) = metadata.read(|image| {
-        let supported = plan::supported_features(image).into_iter().map(|(name, min_version, max_version)| {
-            SupportedFeatureKey { name: Str::from(name), min_version, max_version }
+        let supported = plan::supported_features(image).into_iter().map(|feature| SupportedFeatureKey {
+            name: Str::from(feature.name),
+            min_version: feature.min_level,
+            max_version: feature.max_level,
         });
         // Clients before version 4 reject a minimum of 0.
         let supported = supported.filter(|feature| feature.min_version > 0 || context.version >= 4);

@@ -25,9 +25,12 @@ pub(super) async fn handle(
 ) -> ApiHandlerOutcome<DescribeUserScramCredentialsResponse> {
     let mut credentials: BTreeMap<String, Vec<CredentialInfo>> = BTreeMap::new();
     metadata.read(|image| {
-        for (user, mechanism, credential) in image.scram_users() {
-            let iterations = i32::try_from(credential.iterations).unwrap_or(i32::MAX);
-            credentials.entry(user.to_owned()).or_default().push(CredentialInfo { mechanism, iterations });
+        for user in image.scram_users() {
+            let iterations = i32::try_from(user.credential.iterations).unwrap_or(i32::MAX);
+            credentials
+                .entry(user.name.to_owned())
+                .or_default()
+                .push(CredentialInfo { mechanism: user.mechanism, iterations });
         }
     });
 

@@ -589,8 +589,8 @@ pub(super) fn partition_data(target: &PartitionFetchTarget, fetched: Result<Fetc
         records: Some(Records(fetched.records)),
         ..Default::default()
     };
-    if let Some((epoch, end_offset)) = fetched.diverging_epoch {
-        data.diverging_epoch = EpochEndOffset { epoch, end_offset };
+    if let Some(end) = fetched.diverging_epoch {
+        data.diverging_epoch = EpochEndOffset { epoch: end.epoch, end_offset: end.end_offset };
     }
     data
 }

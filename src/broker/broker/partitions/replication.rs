@@ -145,9 +145,9 @@ impl AlterPartitionManager {
         let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
         let mut unanswered: BTreeMap<(Uuid, i32), TopicPartition> = BTreeMap::new();
         for request in requests {
-            let isr = request.isr.iter().map(|(broker_id, epoch)| BrokerState {
-                broker_id: *broker_id,
-                broker_epoch: if *broker_id == node.id { node.epoch() } else { *epoch },
+            let isr = request.isr.iter().map(|member| BrokerState {
+                broker_id: member.id,
+                broker_epoch: if member.id == node.id { node.epoch() } else { member.broker_epoch },
             });
             topics.entry(request.topic_id).or_default().push(PartitionData {
                 partition_index: request.id.partition,

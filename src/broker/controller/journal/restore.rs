@@ -79,7 +79,9 @@ impl MetadataLog {
         if self.log.log_start_offset() > 0 {
             return Ok(false);
         }
-        let read = self.log.reader().read(0, 1, Offset::MAX, true)?;
+        let max_bytes = 1;
+        let min_one_batch = true;
+        let read = self.log.reader().read(0, max_bytes, Offset::MAX, min_one_batch)?;
         Ok(batches::membership_of(&read.records)?.is_some())
     }
 

@@ -162,7 +162,7 @@ async fn a_minority_of_the_formatted_voters_does_not_start_a_cluster() {
     cluster.run(3, &["host-1:9093"]).await;
     let lead = cluster.leader(&[1, 3]).await;
     create_topic(lead, "tide").await.unwrap();
-    let users = lead.read(|image| image.scram_users().map(|(name, ..)| name.to_owned()).collect::<Vec<_>>());
+    let users = lead.read(|image| image.scram_users().map(|user| user.name.to_owned()).collect::<Vec<_>>());
     assert_eq!(users, ["alice"], "format stored a first user");
     cluster.stop().await;
 }

@@ -24,7 +24,7 @@ use strandline_record::{Batch, EndTxnMarker, RecordView};
 
 use super::markers::{TxnMarkerRetention, TxnMarkerTracker};
 use super::offset_map::OffsetMap;
-use super::{CleanedSegments, CompactionJob, LastProducerBatch};
+use super::{AbortMarkerKey, CleanedSegments, CompactionJob, LastProducerBatch};
 use crate::append::DECOMPRESSED_LIMIT;
 use crate::digest::ExpectedSegmentContents;
 use crate::error::StorageError;
@@ -49,6 +49,14 @@ pub struct SegmentRewriter {
     markers: TxnMarkerTracker,
 }
 
+/// The result of scanning the dirty range for keys.
+struct MappedKeys {
+    /// The latest offset of each key.
+    map: OffsetMap,
+    /// The offset at which the scan stopped.
+    end: Offset,
+}
+
 impl CompactionJob {
     /// Builds the key map from the dirty range, using at most `max_map_bytes` of memory. The first batch is always
     /// included, even if it needs a larger map.
@@ -61,18 +69,14 @@ impl CompactionJob {
             segment.verify(0).map_err(StorageError::io("reading", &segment.path()))?;
         }
 
-        let (map, end) = self.map_keys(max_map_bytes, stop)?;
+        let MappedKeys { map, end } = self.map_keys(max_map_bytes, stop)?;
         let last = self.segments.partition_point(|segment| segment.base_offset() < end);
         let groups = self.groups(&self.segments[..last]);
         Ok(SegmentRewriter { compaction: self, map, end, groups, markers: TxnMarkerTracker::default() })
     }
 
-    /// Returns the latest offset of each key in the dirty range, and the offset at which the scan stopped.
-    fn map_keys(
-        &self,
-        max_map_bytes: usize,
-        stop: CompactionCancelCheck<'_>,
-    ) -> Result<(OffsetMap, Offset), StorageError> {
+    /// Maps the keys of the dirty range, until the map is full.
+    fn map_keys(&self, max_map_bytes: usize, stop: CompactionCancelCheck<'_>) -> Result<MappedKeys, StorageError> {
         // The dirty range cannot contain more keys than offsets, so a small partition gets a small table.
         let offset_count = usize::try_from(self.dirty_range.end - self.dirty_range.start).unwrap_or(usize::MAX);
         let capacity = OffsetMap::capacity_for(max_map_bytes).min(offset_count);
@@ -95,10 +99,10 @@ impl CompactionJob {
             };
             each_batch(segment, stop, visit).map_err(StorageError::io("reading", &segment.path()))?;
             if is_full {
-                return Ok((map, end));
+                return Ok(MappedKeys { map, end });
             }
         }
-        Ok((map, self.dirty_range.end))
+        Ok(MappedKeys { map, end: self.dirty_range.end })
     }
 
     /// Adds a batch's keys to the map, and returns whether all of them fit.
@@ -127,7 +131,8 @@ impl CompactionJob {
 
     fn is_aborted(&self, batch: &Batch<'_>) -> bool {
         let producer = batch.producer_id();
-        let mut ending_later = self.aborted_starts.range((producer, batch.base_offset())..=(producer, Offset::MAX));
+        let key = |last_offset| AbortMarkerKey { producer_id: producer, last_offset };
+        let mut ending_later = self.aborted_starts.range(key(batch.base_offset())..=key(Offset::MAX));
         // A producer's transactions do not overlap, so only the next one to end can contain the batch.
         batch.is_transactional() && ending_later.next().is_some_and(|(_, first)| *first <= batch.base_offset())
     }

@@ -34,6 +34,13 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 /// The caches that share the process's open file limit.
 static PROCESS_CACHES: Mutex<Vec<Weak<FileCacheInner>>> = Mutex::new(Vec::new());
 
+/// What a cache's limit on open files applies to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LimitScope {
+    Cache,
+    Process,
+}
+
 /// A cache of open files that closes the least recently used files first. Clones share the same cache.
 #[derive(Debug, Clone)]
 pub struct FileCache {
@@ -72,13 +79,13 @@ impl UnlinkedFile {
 impl FileCache {
     /// Creates a cache over `fs` that keeps about `limit` files open.
     pub fn new(fs: SharedFs, limit: usize) -> FileCache {
-        FileCache::create(fs, limit, false)
+        FileCache::create(fs, limit, LimitScope::Cache)
     }
 
     /// Like [`FileCache::new`], but all caches created this way together use at most half of the process's open file
     /// limit. The other half is left for sockets and the application.
     pub fn of_process(fs: SharedFs, limit: usize) -> FileCache {
-        let file_cache = FileCache::create(fs, limit, true);
+        let file_cache = FileCache::create(fs, limit, LimitScope::Process);
         if let Some(mut pools) = PROCESS_CACHES.try_lock_for(LOCK_TIMEOUT) {
             pools.retain(|pool| pool.strong_count() > 0);
             pools.push(Arc::downgrade(&file_cache.pool));
@@ -86,7 +93,7 @@ impl FileCache {
         file_cache
     }
 
-    fn create(fs: SharedFs, limit: usize, shares_process_limit: bool) -> FileCache {
+    fn create(fs: SharedFs, limit: usize, scope: LimitScope) -> FileCache {
         let tracked_files = Mutex::new(Vec::new());
         let unlinked_files = Mutex::new(Vec::new());
         let open_files = AtomicUsize::new(0);
@@ -95,7 +102,7 @@ impl FileCache {
             pool: Arc::new(FileCacheInner {
                 fs,
                 limit,
-                shares_process_limit,
+                shares_process_limit: scope == LimitScope::Process,
                 open_files,
                 tick,
                 tracked_files,

@@ -14,6 +14,13 @@ use memmap2::{MmapOptions, MmapRaw};
 
 use super::{MappedFile, WeakMmapRef, resident};
 
+/// How much of a slice its user reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum SliceAccess {
+    Full,
+    Sparse,
+}
+
 /// A read-only, shared map of a file.
 #[derive(Debug)]
 pub(super) struct ReadOnlyMmap {
@@ -57,12 +64,12 @@ impl MappedFile for ReadOnlyMmap {
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        unsafe { self.slice_range(start, len, true) }
+        unsafe { self.slice_range(start, len, SliceAccess::Full) }
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        unsafe { self.slice_range(start, len, false) }
+        unsafe { self.slice_range(start, len, SliceAccess::Sparse) }
     }
 
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
@@ -80,7 +87,7 @@ impl ReadOnlyMmap {
     /// Checks a range against the bounds of the map and returns its bytes.
     // SAFETY: callers must uphold the contract of `MappedFile::slice`.
     #[allow(unsafe_code)]
-    unsafe fn slice_range(&self, start: u64, len: usize, is_fully_read: bool) -> io::Result<Bytes> {
+    unsafe fn slice_range(&self, start: u64, len: usize, access: SliceAccess) -> io::Result<Bytes> {
         if start.checked_add(len as u64).is_none_or(|end| end > self.len()) {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "a slice past the end of a map"));
         }
@@ -88,6 +95,7 @@ impl ReadOnlyMmap {
             return Ok(Bytes::new());
         }
 
+        let is_fully_read = access == SliceAccess::Full;
         Ok(Bytes::from_owner(MappedSlice { raw: Arc::clone(&self.raw), start: start as usize, len, is_fully_read }))
     }
 }

@@ -15,7 +15,9 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
 
-use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace, read_lock_holder};
+use super::{
+    DirEntry, File, FileIdentity, FileLock, FileStat, FileSystem, MappedFile, OpenMode, VolumeSpace, read_lock_holder,
+};
 
 /// The capacity that the simulated disk reports.
 const TOTAL: u64 = 1 << 30;
@@ -434,11 +436,18 @@ impl FileSystem for MemoryFs {
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
         let state = self.state.lock();
         Ok(state.names.get(path).map(|node| match node {
-            MemoryFsNode::Dir => FileStat { len: 0, modified: 0, is_linked: false, id: (0, 0) },
+            MemoryFsNode::Dir => {
+                FileStat { len: 0, modified: 0, is_linked: false, id: FileIdentity { device: 0, inode: 0 } }
+            }
             MemoryFsNode::File(inode) => {
                 let file = &state.inodes[*inode];
                 let is_linked = state.names.values().filter(|other| *other == node).nth(1).is_some();
-                FileStat { len: file.data.len() as u64, modified: file.modified, is_linked, id: (1, *inode as u64) }
+                FileStat {
+                    len: file.data.len() as u64,
+                    modified: file.modified,
+                    is_linked,
+                    id: FileIdentity { device: 1, inode: *inode as u64 },
+                }
             }
         }))
     }

@@ -14,7 +14,9 @@ use std::sync::{Arc, OnceLock};
 
 use strandline_common::ids::Timestamp;
 
-use super::{DirEntry, File, FileLock, FileStat, FileSystem, OpenMode, RemoteFs, SharedFs, VolumeSpace, read_file};
+use super::{
+    DirEntry, File, FileIdentity, FileLock, FileStat, FileSystem, OpenMode, RemoteFs, SharedFs, VolumeSpace, read_file,
+};
 
 /// A substring of every [`DirectoryLost`] message, used to recognize the error in a broker's log output.
 pub const DIRECTORY_LOST: &str = "was moved, replaced or deleted while in use";
@@ -39,11 +41,18 @@ pub enum DirectoryLost {
     Partition(PathBuf),
 }
 
+/// The lock file as its holder wrote it.
+#[derive(Debug)]
+struct LockFileStamp {
+    modified: Timestamp,
+    content: Vec<u8>,
+}
+
 /// The [`FileStat::id`] of a directory and of its lock file.
 #[derive(Debug, Clone, Copy)]
 struct DirectoryIdentity {
-    root: (u64, u64),
-    lock_file: (u64, u64),
+    root: FileIdentity,
+    lock_file: FileIdentity,
 }
 
 /// A file system that is tied to one directory. Paths outside that directory are not checked.
@@ -53,8 +62,7 @@ pub struct PinnedDirFs {
     root: PathBuf,
     lock_file: PathBuf,
     identity: OnceLock<DirectoryIdentity>,
-    /// The lock file's modification time and contents, as written by the lock holder.
-    lock_stamp: OnceLock<(Timestamp, Vec<u8>)>,
+    lock_stamp: OnceLock<LockFileStamp>,
     loss: OnceLock<DirectoryLost>,
     is_released: Arc<AtomicBool>,
 }
@@ -101,7 +109,7 @@ impl PinnedDirFs {
     ///
     /// # Errors
     /// File system errors.
-    pub fn pin(&self) -> io::Result<(u64, u64)> {
+    pub fn pin(&self) -> io::Result<FileIdentity> {
         let id_of = |path: &Path| io::Result::Ok(self.inner.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id);
         let identity = DirectoryIdentity { root: id_of(&self.root)?, lock_file: id_of(&self.lock_file)? };
         Ok(self.identity.get_or_init(|| identity).lock_file)
@@ -136,7 +144,7 @@ impl PinnedDirFs {
         if let Ok(Some(stat)) = self.inner.stat(&self.lock_file)
             && let Ok(Some(content)) = self.read_lock_file()
         {
-            self.lock_stamp.get_or_init(|| (stat.modified, content));
+            self.lock_stamp.get_or_init(|| LockFileStamp { modified: stat.modified, content });
         }
     }
 
@@ -155,9 +163,9 @@ impl PinnedDirFs {
             // Once the lock is released, the next broker may legitimately rewrite the lock file.
             _ if self.is_released.load(Ordering::Acquire) => false,
             // A newer modification time may just come from `touch`, so compare the contents.
-            Some((modified, content)) if lock.modified > *modified => self.read_lock_file()?.as_ref() != Some(content),
+            Some(stamp) if lock.modified > stamp.modified => self.read_lock_file()?.as_ref() != Some(&stamp.content),
             // An older modification time means that an earlier copy was restored over the file.
-            Some((modified, _)) => lock.modified < *modified,
+            Some(stamp) => lock.modified < stamp.modified,
             None => false,
         };
         Ok(is_overwritten.then(|| DirectoryLost::Overwritten(self.root.clone())))

@@ -50,7 +50,7 @@ impl RealFs {
 
     /// Returns whether two existing paths are on the same volume, which hard links require.
     pub fn is_same_volume(one: &Path, other: &Path) -> bool {
-        let volume = |path: &Path| system::stat(path).map(|stat| stat.id.0).ok();
+        let volume = |path: &Path| system::stat(path).map(|stat| stat.id.device).ok();
         volume(one).is_some_and(|one| volume(other) == Some(one))
     }
 }

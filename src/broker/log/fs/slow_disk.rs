@@ -16,10 +16,16 @@ pub(crate) const PAGE_BYTES: u64 = 4 << 10;
 /// A longer slice, such as a whole segment, is accessed gradually, which a map cannot observe.
 const MAX_FAULTED_SLICE_BYTES: usize = 4 << 20;
 
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct PageKey {
+    path: Arc<Path>,
+    number: u64,
+}
+
 /// What has been loaded since the cache was last emptied.
 #[derive(Debug, Default)]
 pub(crate) struct PageCache {
-    pages: BTreeSet<(Arc<Path>, u64)>,
+    pages: BTreeSet<PageKey>,
     /// The bytes that readers loaded, and so had to wait for.
     pub(crate) faulted_bytes: u64,
     /// The total size of the prefetch requests, whether or not their pages were cached.
@@ -31,7 +37,8 @@ impl PageCache {
     /// Caches a range, and returns how many bytes were missing.
     pub(crate) fn load(&mut self, path: &Arc<Path>, bytes: Range<u64>) -> u64 {
         let pages = bytes.start / PAGE_BYTES..bytes.end.div_ceil(PAGE_BYTES);
-        pages.filter(|page| self.pages.insert((path.clone(), *page))).count() as u64 * PAGE_BYTES
+        pages.filter(|page| self.pages.insert(PageKey { path: path.clone(), number: *page })).count() as u64
+            * PAGE_BYTES
     }
 
     pub(crate) fn loaded(&self) -> u64 {
@@ -135,7 +142,12 @@ impl MappedFile for SlowMap {
     }
 
     fn is_cached(&self, position: u64) -> bool {
-        self.file.disk.cache.lock().pages.contains(&(self.file.path.clone(), position / PAGE_BYTES))
+        self.file
+            .disk
+            .cache
+            .lock()
+            .pages
+            .contains(&PageKey { path: self.file.path.clone(), number: position / PAGE_BYTES })
     }
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.

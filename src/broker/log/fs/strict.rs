@@ -19,7 +19,9 @@ use parking_lot::Mutex;
 
 use super::names::is_device;
 use super::windows::WindowsFs;
-use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace};
+use super::{
+    DirEntry, File, FileIdentity, FileLock, FileStat, FileSystem, MappedFile, OpenMode, SharedFs, VolumeSpace,
+};
 
 /// A wrapper that applies Windows restrictions to an in-memory disk. Clones share the set of open files.
 #[derive(Debug, Clone)]
@@ -27,9 +29,6 @@ pub struct SimulatedWindowsFs {
     inner: SharedFs,
     state: Arc<Mutex<SimulatedWindowsFsState>>,
 }
-
-/// [`FileStat::id`].
-type FileId = (u64, u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum FileAccessKind {
@@ -41,19 +40,19 @@ enum FileAccessKind {
 #[derive(Debug, Default)]
 struct SimulatedWindowsFsState {
     next_number: u64,
-    open_handles: BTreeMap<u64, (FileId, FileAccessKind)>,
+    open_handles: BTreeMap<u64, (FileIdentity, FileAccessKind)>,
     /// Pending deletions, which take effect when the file is closed.
-    pending_deletions: BTreeMap<PathBuf, FileId>,
+    pending_deletions: BTreeMap<PathBuf, FileIdentity>,
     /// The number of upcoming renames and removals to reject, to simulate a virus scanner.
     scanner_rejections: usize,
 }
 
 impl SimulatedWindowsFsState {
-    fn is_open(&self, id: FileId) -> bool {
+    fn is_open(&self, id: FileIdentity) -> bool {
         self.open_handles.values().any(|(used, _)| *used == id)
     }
 
-    fn has(&self, id: FileId, usage: FileAccessKind) -> bool {
+    fn has(&self, id: FileIdentity, usage: FileAccessKind) -> bool {
         self.open_handles.values().any(|used| *used == (id, usage))
     }
 
@@ -110,7 +109,7 @@ impl SimulatedWindowsFs {
         Ok(parent.join(found.map_or(name, |entry| &entry.name)))
     }
 
-    fn id(&self, path: &Path) -> io::Result<FileId> {
+    fn id(&self, path: &Path) -> io::Result<FileIdentity> {
         Ok(self.inner.stat(path)?.ok_or(io::ErrorKind::NotFound)?.id)
     }
 
@@ -127,7 +126,12 @@ impl SimulatedWindowsFs {
         Ok(())
     }
 
-    fn track_access(&self, state: &mut SimulatedWindowsFsState, id: FileId, usage: FileAccessKind) -> FileAccessGuard {
+    fn track_access(
+        &self,
+        state: &mut SimulatedWindowsFsState,
+        id: FileIdentity,
+        usage: FileAccessKind,
+    ) -> FileAccessGuard {
         state.next_number += 1;
         state.open_handles.insert(state.next_number, (id, usage));
         FileAccessGuard { fs: self.clone(), number: state.next_number, id }
@@ -238,7 +242,7 @@ impl FileSystem for SimulatedWindowsFs {
 struct FileAccessGuard {
     fs: SimulatedWindowsFs,
     number: u64,
-    id: FileId,
+    id: FileIdentity,
 }
 
 impl Drop for FileAccessGuard {

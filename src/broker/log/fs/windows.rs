@@ -24,7 +24,8 @@ use strandline_common::ids::Uuid;
 
 use super::copying_map::EmulatedMappedFile;
 use super::{
-    DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace, copy_file,
+    DirEntry, File, FileIdentity, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RealFs, SharedFs, VolumeSpace,
+    copy_file,
 };
 
 /// The prefix and suffix of the temporary name for a deleted file that is still open.
@@ -67,7 +68,7 @@ struct WindowsOpenFile {
     /// The current, absolute path.
     path: PathBuf,
     /// [`FileStat::id`] when the handle was opened.
-    id: (u64, u64),
+    id: FileIdentity,
     is_writable: bool,
     slot: Arc<ClosableFileHandle>,
 }
@@ -149,7 +150,7 @@ impl WindowsFs {
     }
 
     /// Adds the ids of the files at or below `path` that have multiple hard links.
-    fn find_linked(&self, path: &Path, linked: &mut BTreeSet<(u64, u64)>) -> io::Result<()> {
+    fn find_linked(&self, path: &Path, linked: &mut BTreeSet<FileIdentity>) -> io::Result<()> {
         match self.inner.stat(path)? {
             Some(FileStat { is_linked: true, id, .. }) => _ = linked.insert(id),
             // Listing fails for a regular file, which then has no entries to visit.

@@ -152,14 +152,27 @@ impl<F: Clone> Stream<F> {
     }
 }
 
+/// Finds a stream by its file and the last position at which its next read may start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct PositionKey {
+    file_id: usize,
+    last_start: u64,
+    number: ReadNumber,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LeadKey {
+    lead: u64,
+    number: ReadNumber,
+}
+
 /// The streams of one broker.
 #[derive(Debug)]
 pub(super) struct PrefetchStreams<F> {
     streams: BTreeMap<ReadNumber, Stream<F>>,
-    /// Finds a stream by its file and the last position at which its next read may start.
-    by_position: BTreeSet<(usize, u64, ReadNumber)>,
+    by_position: BTreeSet<PositionKey>,
     /// The streams with pending chunks, by lead. Waiting readers come first, in the order in which they arrived.
-    by_lead: BTreeSet<(u64, ReadNumber)>,
+    by_lead: BTreeSet<LeadKey>,
     latest_read: ReadNumber,
     /// The total size of all windows.
     window_bytes: u64,
@@ -232,7 +245,7 @@ impl<F: Clone> PrefetchStreams<F> {
 
     /// Returns the chunk that a reader needs soonest.
     pub(super) fn next_chunk(&mut self) -> Option<PrefetchChunk<F>> {
-        let (_, number) = *self.by_lead.first()?;
+        let number = self.by_lead.first()?.number;
         let mut stream = self.remove(number)?;
 
         let chunk = stream.pending.pop_front();
@@ -257,16 +270,17 @@ impl<F: Clone> PrefetchStreams<F> {
 
     /// Removes and returns the stream that a read at `position` continues.
     fn take_continued(&mut self, file_id: usize, position: u64) -> Option<Stream<F>> {
-        let candidates = (file_id, position, 0)..=(file_id, u64::MAX, ReadNumber::MAX);
-        let (_, _, number) = *self.by_position.range(candidates).next()?;
+        let first = PositionKey { file_id, last_start: position, number: 0 };
+        let last = PositionKey { file_id, last_start: u64::MAX, number: ReadNumber::MAX };
+        let number = self.by_position.range(first..=last).next()?.number;
 
         if self.streams.get(&number)?.first_start <= position { self.remove(number) } else { None }
     }
 
     fn insert(&mut self, number: ReadNumber, stream: Stream<F>) {
-        self.by_position.insert((stream.file_id, stream.last_start, number));
+        self.by_position.insert(PositionKey { file_id: stream.file_id, last_start: stream.last_start, number });
         if let Some(lead) = stream.lead() {
-            self.by_lead.insert((lead, number));
+            self.by_lead.insert(LeadKey { lead, number });
         }
 
         self.window_bytes += stream.window();
@@ -276,9 +290,9 @@ impl<F: Clone> PrefetchStreams<F> {
 
     fn remove(&mut self, number: ReadNumber) -> Option<Stream<F>> {
         let stream = self.streams.remove(&number)?;
-        self.by_position.remove(&(stream.file_id, stream.last_start, number));
+        self.by_position.remove(&PositionKey { file_id: stream.file_id, last_start: stream.last_start, number });
         if let Some(lead) = stream.lead() {
-            self.by_lead.remove(&(lead, number));
+            self.by_lead.remove(&LeadKey { lead, number });
         }
 
         self.window_bytes -= stream.window();

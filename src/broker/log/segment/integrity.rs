@@ -83,16 +83,25 @@ impl SegmentIntegrity {
     }
 }
 
+/// Where a segment's expected contents come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SummarySource {
+    /// They were just computed from the segment's file, so they are known to match it.
+    File,
+    Manifest,
+}
+
 impl Segment {
     /// Returns the segment's expected contents.
     pub(crate) fn summary(&self) -> ExpectedSegmentContents {
         self.integrity.state.lock().summary.clone()
     }
 
-    /// Sets the segment's expected contents. `is_verified` indicates that the summary was just computed from the file.
-    pub(crate) fn set_summary(&self, summary: ExpectedSegmentContents, is_verified: bool) {
+    /// Sets the segment's expected contents.
+    pub(crate) fn set_summary(&self, summary: ExpectedSegmentContents, source: SummarySource) {
         let mut state = self.integrity.state.lock();
-        state.needs_hash_check = !is_verified && summary.digest.as_ref().is_some_and(|digest| digest.has_gaps);
+        state.needs_hash_check =
+            source == SummarySource::Manifest && summary.digest.as_ref().is_some_and(|digest| digest.has_gaps);
         state.summary = summary;
     }
 

@@ -36,7 +36,8 @@ fn records_are_readable_across_segments_and_after_reopening() {
     let (log, report) = Log::open(LogOptions { was_clean: true, ..options.clone() }).unwrap();
     assert_eq!((report, log.log_end_offset()), (RecoveryReport::default(), 600));
     assert_eq!(all(&log), expected);
-    assert_eq!(log.leader_epochs().end_offset_for(3, log.log_end_offset()), (3, 600));
+    let end = log.leader_epochs().end_offset_for(3, log.log_end_offset());
+    assert_eq!((end.epoch, end.end_offset), (3, 600));
 
     let (log, report) = Log::open(options).unwrap();
     assert_eq!((report.is_clean(), report.segments_scanned), (true, log.segment_count()));

@@ -89,7 +89,8 @@ fn epochs_of_deleted_records_remain_until_segments_are_removed() {
     // The log start offset was not checkpointed.
     let (log, _) = open(&fs, small());
     assert_eq!(log.log_start_offset(), 0);
-    assert_eq!(log.leader_epochs().end_offset_for(0, 200), (0, 100));
+    let epoch_end = log.leader_epochs().end_offset_for(0, 200);
+    assert_eq!((epoch_end.epoch, epoch_end.end_offset), (0, 100));
 }
 
 #[test]

@@ -56,13 +56,11 @@ impl NewBrokerRegistration {
 
     /// Creates a registration with this version's features and the given listeners.
     pub fn at(id: NodeId, endpoints: Vec<BrokerEndpoint>, log_dir: Uuid) -> NewBrokerRegistration {
-        let features = FEATURES.into_iter().chain([features::MIRROR_FEATURE]).map(
-            |(name, min_supported_version, max_supported_version)| BrokerFeature {
-                name: Str::from(name),
-                min_supported_version,
-                max_supported_version,
-            },
-        );
+        let features = FEATURES.into_iter().chain([features::MIRROR_FEATURE]).map(|feature| BrokerFeature {
+            name: Str::from(feature.name),
+            min_supported_version: feature.min_level,
+            max_supported_version: feature.max_level,
+        });
         NewBrokerRegistration {
             id,
             incarnation_id: Uuid::random(),
@@ -269,10 +267,21 @@ pub fn elect_leaders(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     records
 }
 
-/// Allocates a block of producer IDs to `broker`. Returns the first ID, the block size and the record.
-pub fn allocate_producer_ids(image: &MetadataImage, broker: NodeId, epoch: i64) -> (ProducerId, i64, MetadataRecord) {
+/// A block of producer IDs for one broker.
+#[derive(Debug)]
+pub struct ProducerIdBlock {
+    /// The first ID in the block.
+    pub first_id: ProducerId,
+    /// The number of IDs.
+    pub len: i64,
+    /// The record that reserves the block.
+    pub record: MetadataRecord,
+}
+
+/// Allocates a block of producer IDs to `broker`.
+pub fn allocate_producer_ids(image: &MetadataImage, broker: NodeId, epoch: i64) -> ProducerIdBlock {
     let first = image.next_producer_id();
     let record =
         ProducerIdsRecord { broker_id: broker, broker_epoch: epoch, next_producer_id: first + PRODUCER_ID_BLOCK };
-    (first, PRODUCER_ID_BLOCK, MetadataRecord::ProducerIds(record))
+    ProducerIdBlock { first_id: first, len: PRODUCER_ID_BLOCK, record: MetadataRecord::ProducerIds(record) }
 }

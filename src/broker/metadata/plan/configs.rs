@@ -180,7 +180,7 @@ fn check_topic_change(
     check_schema_validation(image, Some(&before), &after)?;
 
     let is_stopping = strandline_config::mirror::is_stopping(&after);
-    if is_stopping && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_STOPPING) {
+    if is_stopping && !supported_by_all(image, MIRROR_FEATURE.name, KNOWS_STOPPING) {
         let message = "mirror.state=stopping needs a newer release on some brokers, which would accept writes";
         return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));
     }

@@ -25,6 +25,15 @@ pub enum ElectionType {
     Unclean,
 }
 
+/// A member of a proposed ISR.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct IsrMember {
+    /// The broker's ID.
+    pub id: NodeId,
+    /// The broker's epoch, or -1 if it is unknown.
+    pub broker_epoch: i64,
+}
+
 /// A leader's request to change the ISR (AlterPartition).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlterIsr {
@@ -40,8 +49,8 @@ pub struct AlterIsr {
     pub leader_epoch: LeaderEpoch,
     /// The partition epoch that the leader knows.
     pub partition_epoch: i32,
-    /// The in-sync replicas, including the leader, with their broker epochs; -1 if unknown.
-    pub isr: Vec<(NodeId, i64)>,
+    /// The in-sync replicas, including the leader.
+    pub isr: Vec<IsrMember>,
 }
 
 /// Fences a broker, and gives up its leaderships and ISR memberships as [`leave_isrs`] does.
@@ -192,7 +201,7 @@ fn validated_isr(
     request: &AlterIsr,
 ) -> Result<Vec<NodeId>, ApiError> {
     let leader = request.leader;
-    let isr: Vec<NodeId> = request.isr.iter().map(|(node, _)| *node).collect();
+    let isr: Vec<NodeId> = request.isr.iter().map(|member| member.id).collect();
 
     let are_replicas = isr.iter().all(|node| partition.replicas.contains(node));
     let has_duplicate = isr.iter().enumerate().any(|(index, node)| isr[..index].contains(node));
@@ -205,7 +214,7 @@ fn validated_isr(
         return Err(ApiError::new(ErrorCode::INVALID_REQUEST, message));
     }
 
-    for &(node, epoch) in &request.isr {
+    for &IsrMember { id: node, broker_epoch: epoch } in &request.isr {
         let broker = image.broker(node);
         // An epoch of -1 means that the leader does not know the follower's broker epoch.
         let is_eligible = broker.is_some_and(|broker| broker.is_active() && (epoch == -1 || epoch == broker.epoch));
@@ -399,7 +408,7 @@ pub(super) mod tests {
             partition: 0,
             leader_epoch: partition.leader_epoch,
             partition_epoch: partition.partition_epoch,
-            isr: isr.iter().map(|id| (*id, epoch(*id))).collect(),
+            isr: isr.iter().map(|id| IsrMember { id: *id, broker_epoch: epoch(*id) }).collect(),
         }
     }
 
@@ -442,7 +451,13 @@ pub(super) mod tests {
             (isr_request(&image, &[2, 3]), ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[1, 1]), ErrorCode::INVALID_REQUEST),
             (isr_request(&image, &[1, 4]), ErrorCode::INVALID_REQUEST),
-            (AlterIsr { isr: vec![(1, 1), (2, 5)], ..good.clone() }, ErrorCode::INELIGIBLE_REPLICA),
+            (
+                AlterIsr {
+                    isr: vec![IsrMember { id: 1, broker_epoch: 1 }, IsrMember { id: 2, broker_epoch: 5 }],
+                    ..good.clone()
+                },
+                ErrorCode::INELIGIBLE_REPLICA,
+            ),
         ] {
             assert_eq!(code(&image, &wrong), expected, "{wrong:?}");
         }

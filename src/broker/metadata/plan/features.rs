@@ -15,6 +15,8 @@
 //! A cluster created by an earlier release has no level for the newer group types. Those features are served as soon as
 //! all registered brokers support them, and the next broker registration persists their levels.
 
+use std::ops::RangeInclusive;
+
 use strandline_common::ids::NodeId;
 use strandline_protocol::{ErrorCode, Str};
 
@@ -31,7 +33,7 @@ const METADATA_VERSION_FEATURE: &str = "metadata.version";
 const METADATA_VERSION: i16 = 30;
 
 /// The supported levels of eligible leader replicas.
-const ELIGIBLE_LEVELS: (i16, i16) = (0, 1);
+const ELIGIBLE_LEVELS: RangeInclusive<i16> = 0..=1;
 
 /// The lowest `metadata.version` level that supports eligible leader replicas (Apache Kafka 4.0).
 const ELIGIBLE_FROM: i16 = 23;
@@ -40,46 +42,67 @@ const ELIGIBLE_FROM: i16 = 23;
 pub const GROUP_FEATURE: &str = "group.version";
 
 /// The supported range of `group.version`.
-const GROUP_LEVELS: (i16, i16) = (0, 1);
+const GROUP_LEVELS: RangeInclusive<i16> = 0..=1;
 
 /// The feature that enables share groups.
 pub const SHARE_FEATURE: &str = "share.version";
 
 /// The supported range of `share.version`.
-const SHARE_LEVELS: (i16, i16) = (0, 2);
+const SHARE_LEVELS: RangeInclusive<i16> = 0..=2;
 
 /// The feature that enables streams groups.
 pub const STREAMS_FEATURE: &str = "streams.version";
 
 /// The supported range of `streams.version`.
-const STREAMS_LEVELS: (i16, i16) = (0, 1);
+const STREAMS_LEVELS: RangeInclusive<i16> = 0..=1;
 
 /// The feature that versions the transaction protocol.
 const TRANSACTION_FEATURE: &str = "transaction.version";
 
 /// The supported range of `transaction.version`.
-const TRANSACTION_LEVELS: (i16, i16) = (0, 2);
+const TRANSACTION_LEVELS: RangeInclusive<i16> = 0..=2;
 
-/// The supported features, with the lowest and highest level of each.
-pub const FEATURES: [(&str, i16, i16); 6] = [
-    (METADATA_VERSION_FEATURE, METADATA_VERSION, METADATA_VERSION),
-    (ELIGIBLE_FEATURE, ELIGIBLE_LEVELS.0, ELIGIBLE_LEVELS.1),
-    (GROUP_FEATURE, GROUP_LEVELS.0, GROUP_LEVELS.1),
-    (SHARE_FEATURE, SHARE_LEVELS.0, SHARE_LEVELS.1),
-    (STREAMS_FEATURE, STREAMS_LEVELS.0, STREAMS_LEVELS.1),
-    (TRANSACTION_FEATURE, TRANSACTION_LEVELS.0, TRANSACTION_LEVELS.1),
+/// A feature, and the levels at which it is supported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SupportedFeature<'a> {
+    /// The feature's name.
+    pub name: &'a str,
+    /// The lowest supported level.
+    pub min_level: i16,
+    /// The highest supported level.
+    pub max_level: i16,
+}
+
+impl SupportedFeature<'_> {
+    const fn new(name: &str, levels: RangeInclusive<i16>) -> SupportedFeature<'_> {
+        SupportedFeature { name, min_level: *levels.start(), max_level: *levels.end() }
+    }
+}
+
+/// The supported features.
+pub const FEATURES: [SupportedFeature<'static>; 6] = [
+    SupportedFeature::new(METADATA_VERSION_FEATURE, METADATA_VERSION..=METADATA_VERSION),
+    SupportedFeature::new(ELIGIBLE_FEATURE, ELIGIBLE_LEVELS),
+    SupportedFeature::new(GROUP_FEATURE, GROUP_LEVELS),
+    SupportedFeature::new(SHARE_FEATURE, SHARE_LEVELS),
+    SupportedFeature::new(STREAMS_FEATURE, STREAMS_LEVELS),
+    SupportedFeature::new(TRANSACTION_FEATURE, TRANSACTION_LEVELS),
 ];
 
 /// The feature for mirror topics. Brokers advertise it at registration, but it is never finalized, because Apache Kafka
 /// and earlier releases could then not open the metadata.
-pub(super) const MIRROR_FEATURE: (&str, i16, i16) = ("strandline.mirror.version", 0, KNOWS_STOPPING);
+pub(super) const MIRROR_FEATURE: SupportedFeature<'static> =
+    SupportedFeature::new("strandline.mirror.version", 0..=KNOWS_STOPPING);
 /// The levels at which a broker rejects writes to an active mirror topic, and also to a stopping mirror topic.
 pub(super) const KNOWS_MIRRORING: i16 = 1;
 pub(super) const KNOWS_STOPPING: i16 = 2;
 
 /// The features that are enabled automatically after an upgrade, with their levels.
-const AUTOMATIC: [(&str, i16); 3] =
-    [(GROUP_FEATURE, GROUP_LEVELS.1), (SHARE_FEATURE, SHARE_LEVELS.1), (STREAMS_FEATURE, STREAMS_LEVELS.1)];
+const AUTOMATIC: [(&str, i16); 3] = [
+    (GROUP_FEATURE, *GROUP_LEVELS.end()),
+    (SHARE_FEATURE, *SHARE_LEVELS.end()),
+    (STREAMS_FEATURE, *STREAMS_LEVELS.end()),
+];
 
 /// Returns a feature's effective level, including automatic features that all brokers support but that are not
 /// finalized yet.
@@ -130,20 +153,21 @@ pub fn bootstrap(min_in_sync_replicas: i32) -> Vec<MetadataRecord> {
     let min = min_in_sync_replicas.to_string();
     vec![
         level_record(METADATA_VERSION_FEATURE, METADATA_VERSION),
-        level_record(ELIGIBLE_FEATURE, ELIGIBLE_LEVELS.1),
+        level_record(ELIGIBLE_FEATURE, *ELIGIBLE_LEVELS.end()),
         config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)),
-        level_record(GROUP_FEATURE, GROUP_LEVELS.1),
-        level_record(SHARE_FEATURE, SHARE_LEVELS.1),
-        level_record(STREAMS_FEATURE, STREAMS_LEVELS.1),
-        level_record(TRANSACTION_FEATURE, TRANSACTION_LEVELS.1),
+        level_record(GROUP_FEATURE, *GROUP_LEVELS.end()),
+        level_record(SHARE_FEATURE, *SHARE_LEVELS.end()),
+        level_record(STREAMS_FEATURE, *STREAMS_LEVELS.end()),
+        level_record(TRANSACTION_FEATURE, *TRANSACTION_LEVELS.end()),
     ]
 }
 
-/// Returns the features that this cluster can enable, as (name, minimum level, maximum level). A feature inherited from
-/// Apache Kafka that Strandline only preserves is fixed at its current level.
-pub fn supported_features(image: &MetadataImage) -> Vec<(&str, i16, i16)> {
-    let inherited = image.features().iter().filter(|(name, _)| !FEATURES.iter().any(|(known, ..)| known == name));
-    FEATURES.into_iter().chain(inherited.map(|(name, level)| (name.as_str(), *level, *level))).collect()
+/// Returns the features that this cluster can enable. A feature inherited from Apache Kafka that Strandline only
+/// preserves is fixed at its current level.
+pub fn supported_features(image: &MetadataImage) -> Vec<SupportedFeature<'_>> {
+    let inherited =
+        image.features().iter().filter(|(name, _)| !FEATURES.iter().any(|known| known.name == name.as_str()));
+    FEATURES.into_iter().chain(inherited.map(|(name, level)| SupportedFeature::new(name, *level..=*level))).collect()
 }
 
 /// The allowed direction of a level change.
@@ -224,11 +248,12 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
     }
 
     let supported = supported_features(image);
-    let local_range = supported.iter().find(|(known, ..)| known == name);
-    is_supported(*level, || format!("Local controller {node}"), local_range.map(|(_, min, max)| (*min, *max)))?;
+    let local_feature = supported.iter().find(|known| known.name == name);
+    let local_range = local_feature.map(|feature| feature.min_level..=feature.max_level);
+    is_supported(*level, || format!("Local controller {node}"), local_range)?;
     for broker in image.brokers() {
         let feature = broker.features.iter().find(|feature| feature.name == *name);
-        let broker_range = feature.map(|feature| (feature.min_level, feature.max_level));
+        let broker_range = feature.map(|feature| feature.min_level..=feature.max_level);
         is_supported(*level, || format!("Broker {}", broker.id), broker_range)?;
     }
 
@@ -242,7 +267,7 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
         return reject("Can't downgrade to a newer version.");
     }
 
-    if local_range.is_none() {
+    if local_feature.is_none() {
         return Err(format!("Feature {name} not found."));
     }
     // An image from Apache Kafka may have an older version.
@@ -255,8 +280,8 @@ fn may_update(image: &MetadataImage, node: NodeId, update: &FeatureUpdate) -> Re
 }
 
 /// Checks that `level` is within a node's supported range. A node that does not know the feature supports only level 0.
-fn is_supported(level: i16, who: impl Fn() -> String, range: Option<(i16, i16)>) -> Result<(), String> {
-    let (min, max) = range.unwrap_or((0, 0));
+fn is_supported(level: i16, who: impl Fn() -> String, range: Option<RangeInclusive<i16>>) -> Result<(), String> {
+    let (min, max) = range.unwrap_or(0..=0).into_inner();
     if (min..=max).contains(&level) {
         Ok(())
     } else if max == 0 {

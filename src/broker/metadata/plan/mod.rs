@@ -24,7 +24,9 @@ mod topics;
 
 pub use acls::{check_acl, create_acls, delete_acls};
 pub use balance::prefer_leaders;
-pub use brokers::{NewBrokerRegistration, allocate_producer_ids, elect_leaders, register_broker, unregister_broker};
+pub use brokers::{
+    NewBrokerRegistration, ProducerIdBlock, allocate_producer_ids, elect_leaders, register_broker, unregister_broker,
+};
 pub use configs::{
     alter_configs, apply_changes, broker_values, client_metrics_values, group_values, replace_configs, topic_values,
 };
@@ -33,11 +35,12 @@ pub use delegation_tokens::{
     remove_expired_tokens, renew_token,
 };
 pub use failover::{
-    AlterIsr, ElectionType, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave_isrs, unfence_broker,
+    AlterIsr, ElectionType, IsrMember, NO_LEADER, alter_isr, elect_leader, elect_unclean, fence_broker, leave_isrs,
+    unfence_broker,
 };
 pub use features::{
-    FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, UpgradeType, bootstrap, served_level,
-    supported_by_all, supported_features, update_features,
+    FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, SupportedFeature, UpgradeType, bootstrap,
+    served_level, supported_by_all, supported_features, update_features,
 };
 pub use full_disks::{DiskFullReplicas, report_disk_state, shortage};
 pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};

@@ -89,12 +89,19 @@ pub fn leaderless(image: &MetadataImage, id: NodeId) -> Vec<LeaderlessPartition>
     found
 }
 
+#[derive(Debug, Clone, Copy)]
+struct TrackedLogEnd {
+    end: ReportedReplicaLogEnd,
+    /// When the wait for the other replicas' reports started, if it has.
+    waiting_since: Option<Duration>,
+}
+
 /// A broker's latest report.
 #[derive(Debug)]
 struct BrokerLogEndReport {
     broker_epoch: i64,
-    /// Each reported log end, and when the wait for the other replicas' reports started (`None` if it has not).
-    ends: HashMap<(Uuid, usize), (ReportedReplicaLogEnd, Option<Duration>)>,
+    /// The reported log ends, by topic ID and partition index.
+    ends: HashMap<(Uuid, usize), TrackedLogEnd>,
 }
 
 /// The log ends that the brokers have reported to the active controller.
@@ -125,9 +132,9 @@ impl ReportedReplicaLogEnds {
 
             let key = (end.topic_id, index);
             let known = previous.as_ref().and_then(|report| report.ends.get(&key));
-            let known_since = known.filter(|(known, _)| known == end).and_then(|(_, since)| *since);
+            let known_since = known.filter(|known| known.end == *end).and_then(|known| known.waiting_since);
             let waiting_since = partition.needs_recovery().then(|| known_since.unwrap_or(now));
-            reported.insert(key, (*end, waiting_since));
+            reported.insert(key, TrackedLogEnd { end: *end, waiting_since });
         }
 
         self.reports.insert(id, BrokerLogEndReport { broker_epoch, ends: reported });
@@ -163,7 +170,8 @@ impl ReportedReplicaLogEnds {
             return false;
         };
 
-        let exact_end = |node: &NodeId| self.end_of(image, *node, topic, index).filter(|(end, _)| !end.is_estimate);
+        let exact_end =
+            |node: &NodeId| self.end_of(image, *node, topic, index).filter(|tracked| !tracked.end.is_estimate);
         let report_count = partition.replicas.iter().filter_map(exact_end).count();
         if report_count == partition.replicas.len() {
             return true;
@@ -172,7 +180,7 @@ impl ReportedReplicaLogEnds {
         // An empty partition has no directory, so an empty log may really be a lost one. Require a majority in that
         // case.
         let has_majority = 2 * report_count > partition.replicas.len();
-        partition.last_known_eligible.iter().filter_map(exact_end).any(|(end, waiting_since)| {
+        partition.last_known_eligible.iter().filter_map(exact_end).any(|TrackedLogEnd { end, waiting_since }| {
             let has_waited = waiting_since.is_some_and(|since| now >= since + max_wait);
             has_waited && (end.offset > 0 || has_majority)
         })
@@ -183,23 +191,17 @@ impl ReportedReplicaLogEnds {
         let partition = topic.partitions.get(index)?;
         let last = partition.last_known_eligible.iter().filter(|node| partition.replicas.contains(node));
         let ends =
-            last.chain(&partition.replicas).filter_map(|id| Some((*id, self.end_of(image, *id, topic, index)?.0)));
+            last.chain(&partition.replicas).filter_map(|id| Some((*id, self.end_of(image, *id, topic, index)?.end)));
         ends.reduce(|best, next| if next.1.is_after(&best.1) { next } else { best }).map(|(id, _)| id)
     }
 
     /// Returns an available replica's log end and the start of its wait, if its report is current.
-    fn end_of(
-        &self,
-        image: &MetadataImage,
-        id: NodeId,
-        topic: &TopicImage,
-        index: usize,
-    ) -> Option<(ReportedReplicaLogEnd, Option<Duration>)> {
+    fn end_of(&self, image: &MetadataImage, id: NodeId, topic: &TopicImage, index: usize) -> Option<TrackedLogEnd> {
         let broker = image.broker(id)?;
         let report = self.reports.get(&id)?;
-        let (end, since) = *report.ends.get(&(topic.id, index))?;
-        let is_current = end.leader_epoch == topic.partitions.get(index)?.leader_epoch;
-        (is_current && broker.is_active() && broker.epoch == report.broker_epoch).then_some((end, since))
+        let tracked = *report.ends.get(&(topic.id, index))?;
+        let is_current = tracked.end.leader_epoch == topic.partitions.get(index)?.leader_epoch;
+        (is_current && broker.is_active() && broker.epoch == report.broker_epoch).then_some(tracked)
     }
 }
 

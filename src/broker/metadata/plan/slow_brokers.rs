@@ -58,7 +58,7 @@ pub fn check_stays_aside(
     let Some(topic) = image.topic_by_id(request.topic_id) else { return Ok(()) };
     let Some(partition) = image.partition(&topic.name, request.partition) else { return Ok(()) };
 
-    let joins = !partition.isr.contains(&id) && request.isr.iter().any(|(node, _)| *node == id);
+    let joins = !partition.isr.contains(&id) && request.isr.iter().any(|member| member.id == id);
     if joins && partition.isr.len() >= isr_floor(image, &topic.name, default_min_isr) {
         let message =
             format!("the requested ISR of {}-{} has broker {id}, which is slow", topic.name, request.partition);

@@ -73,7 +73,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
 
     let assignments = assign(image, request, broker)?;
     let values = ConfigValues::topic(&request.name, broker.clone(), &request.configs)?;
-    if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.0, KNOWS_MIRRORING) {
+    if mirror::mirrored_cluster(&values).is_some() && !supported_by_all(image, MIRROR_FEATURE.name, KNOWS_MIRRORING) {
         let message =
             "mirror.state needs a newer release on some brokers, which would accept writes: upgrade them first";
         return Err(ApiError::new(ErrorCode::INVALID_CONFIG, message));

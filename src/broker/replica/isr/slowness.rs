@@ -147,7 +147,7 @@ mod tests {
 
             leadership.count_lag(ANY);
             if let Some(proposal) = leadership.evict_slow_followers(NOW, ANY).proposal {
-                return (leadership, Some((check, proposal.isr.iter().map(|(node, _)| *node).collect())));
+                return (leadership, Some((check, proposal.isr.iter().map(|member| member.id).collect())));
             }
         }
         (leadership, None)

@@ -32,7 +32,7 @@ fn fetch(leadership: &mut LeaderState, node: NodeId, offset: Offset, seconds: u6
 }
 
 fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
-    proposal.iter().flat_map(|proposal| &proposal.isr).map(|(node, _)| *node).collect()
+    proposal.iter().flat_map(|proposal| &proposal.isr).map(|member| member.id).collect()
 }
 
 #[test]
@@ -86,7 +86,8 @@ fn only_a_lagging_follower_is_removed_from_the_isr() {
     let _ = fetch(&mut leadership, 2, 101, 2);
     assert_eq!(leadership.maybe_shrink_isr(at(31), LAG, ANY).proposal, None);
     let proposal = leadership.maybe_shrink_isr(at(33), LAG, ANY).proposal.unwrap();
-    assert_eq!((proposal.leader_epoch, proposal.partition_epoch, proposal.isr), (5, 10, vec![(1, -1), (2, 7)]));
+    let members: Vec<_> = proposal.isr.iter().map(|member| (member.id, member.broker_epoch)).collect();
+    assert_eq!((proposal.leader_epoch, proposal.partition_epoch, members), (5, 10, vec![(1, -1), (2, 7)]));
     // Until the controller confirms the change, the high watermark waits for the follower, and no other change is
     // requested.
     assert_eq!(leadership.high_watermark(), 100);

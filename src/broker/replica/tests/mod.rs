@@ -147,10 +147,9 @@ impl LeaderClient for InMemoryLeaderClient {
                             high_watermark: fetched.high_watermark,
                             log_start_offset: fetched.log_start_offset,
                             records: Some(Records(fetched.records)),
-                            diverging_epoch: fetched.diverging_epoch.map_or_else(
-                                EpochEndOffset::default,
-                                |(epoch, end_offset)| EpochEndOffset { epoch, end_offset },
-                            ),
+                            diverging_epoch: fetched.diverging_epoch.map_or_else(EpochEndOffset::default, |end| {
+                                EpochEndOffset { epoch: end.epoch, end_offset: end.end_offset }
+                            }),
                             ..Default::default()
                         },
                     }
@@ -304,7 +303,7 @@ impl Trio {
         let broker = self.brokers.get_mut(&self.leader).unwrap();
         let request = broker.isr_requests.recv().await.unwrap();
         assert_eq!((request.leader_epoch, request.partition_epoch), (self.leader_epoch, self.partition_epoch));
-        self.isr = request.isr.iter().map(|(node, _)| *node).collect();
+        self.isr = request.isr.iter().map(|member| member.id).collect();
         self.partition_epoch += 1;
         let leader_epoch = self.leader_epoch;
         let partition_epoch = self.partition_epoch;

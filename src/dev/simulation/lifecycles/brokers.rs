@@ -7,9 +7,10 @@ use std::sync::Arc;
 use strandline_common::clock::Clock;
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
 use strandline_log::fs::memory::MemoryFs;
+use strandline_log::leader_epoch::LeaderEpochEnd;
 use strandline_log::{FileCache, LogConfig, LogDir, ReadError, checkpoint};
 use strandline_metadata::MetadataRecord;
-use strandline_metadata::plan::{self, AlterIsr, CreateTopic, NewBrokerRegistration};
+use strandline_metadata::plan::{self, AlterIsr, CreateTopic, IsrMember, NewBrokerRegistration};
 use strandline_replica::{
     FetchError, FetchRequestReplicaState, FetchResult, IsrChangeRequest, IsrState, LeaderFetchData, Partition,
     PartitionReadParams, PartitionSpec, ReplicaManager,
@@ -183,7 +184,7 @@ impl World {
         let cleaned_to = follower.with_log(|log| log.cleaned_to());
 
         let next = match leader.fetch_as_replica(state, params, self.clock.monotonic()) {
-            Ok(FetchResult { diverging_epoch: Some((epoch, leader_end)), .. }) => {
+            Ok(FetchResult { diverging_epoch: Some(LeaderEpochEnd { epoch, end_offset: leader_end }), .. }) => {
                 follower.truncate_diverging(&position, epoch, leader_end, now)
             }
             Ok(FetchResult { records, high_watermark, log_start_offset, .. }) => {
@@ -218,7 +219,11 @@ impl World {
                 partition: 0,
                 leader_epoch: request.leader_epoch,
                 partition_epoch: request.partition_epoch,
-                isr: request.isr.iter().map(|(id, _)| (*id, self.broker_epoch(*id))).collect(),
+                isr: request
+                    .isr
+                    .iter()
+                    .map(|member| IsrMember { broker_epoch: self.broker_epoch(member.id), ..*member })
+                    .collect(),
             };
             let response = plan::alter_isr(&self.image, &alteration).map_err(|error| error.code).map(|records| {
                 self.commit(records);

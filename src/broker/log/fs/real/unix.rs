@@ -13,7 +13,7 @@ use rustix::io::Errno;
 use rustix::process::{Flock, FlockType, Resource, Rlimit};
 
 use crate::fs::map::ReadOnlyMmap;
-use crate::fs::{FileStat, MappedFile, VolumeSpace};
+use crate::fs::{FileIdentity, FileStat, MappedFile, VolumeSpace};
 
 /// The maximum number of parts in one vectored write (Linux's `IOV_MAX`).
 const MAX_PARTS: usize = 1024;
@@ -22,7 +22,7 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
     let data = fs::metadata(path)?;
     let modified = data.mtime().saturating_mul(1000).saturating_add(data.mtime_nsec() / 1_000_000);
     let is_linked = data.is_file() && data.nlink() > 1;
-    Ok(FileStat { len: data.len(), modified, is_linked, id: (data.dev(), data.ino()) })
+    Ok(FileStat { len: data.len(), modified, is_linked, id: FileIdentity { device: data.dev(), inode: data.ino() } })
 }
 
 /// Gives `path` the permissions of `like` and, where possible, its owner and group. Without `like`, makes `path`

@@ -19,7 +19,7 @@ use windows_sys::Win32::Storage::FileSystem::{
 };
 use windows_sys::Win32::System::IO::OVERLAPPED;
 
-use crate::fs::{FileStat, MappedFile, VolumeSpace};
+use crate::fs::{FileIdentity, FileStat, MappedFile, VolumeSpace};
 
 /// The number of milliseconds from the Windows file time epoch (1601) to the Unix epoch.
 const UNIX_EPOCH_OFFSET_MS: i64 = 11_644_473_600_000;
@@ -47,7 +47,7 @@ pub(super) fn stat(path: &Path) -> io::Result<FileStat> {
         // Windows counts 100-nanosecond intervals since 1601.
         modified: (data.last_write_time() / 10_000) as i64 - UNIX_EPOCH_OFFSET_MS,
         is_linked: data.is_file() && info.nNumberOfLinks > 1,
-        id: (info.dwVolumeSerialNumber.into(), number),
+        id: FileIdentity { device: info.dwVolumeSerialNumber.into(), inode: number },
     })
 }
 

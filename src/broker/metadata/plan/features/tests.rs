@@ -141,7 +141,7 @@ fn older_kafka_metadata_version_rejects_enabling_elr() {
     assert_eq!(error_message(&image, off), why);
     let (foreign, own) = supported_features(&image).split_last().map(|(last, own)| (*last, own.to_vec())).unwrap();
     assert_eq!(own, FEATURES);
-    assert_eq!(foreign, ("tiers.version", 1, 1));
+    assert_eq!((foreign.name, foreign.min_level, foreign.max_level), ("tiers.version", 1, 1));
 }
 
 #[test]
