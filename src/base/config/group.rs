@@ -13,8 +13,18 @@ const fn from(name: &'static str) -> ConfigSynonymDef {
     ConfigSynonymDef { name, factor: 1 }
 }
 
-/// The keys for one group timing setting: (broker default, lower bound, upper bound, per-group override).
-pub type GroupTimeoutConfigKeys = (Key<IntMs>, Key<IntMs>, Key<IntMs>, Key<IntMs>);
+/// The keys for one group timing setting.
+#[derive(Debug, Clone, Copy)]
+pub struct GroupTimeoutConfigKeys {
+    /// The broker's default.
+    pub broker_default: Key<IntMs>,
+    /// The broker's lower bound.
+    pub min: Key<IntMs>,
+    /// The broker's upper bound.
+    pub max: Key<IntMs>,
+    /// The per-group override.
+    pub group_override: Key<IntMs>,
+}
 
 keys! {
     /// A group's keys.

@@ -121,11 +121,26 @@ keys! {
     DEAD_LETTER_COPY: Bool = "errors.deadletterqueue.copy.record.enable", (false), Any, Medium, Honoured, ClusterWide;
 }
 
-/// Membership timing keys, as (broker default, lower bound, upper bound, per-group override).
+/// Membership timing keys.
 pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
-    (SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS, GROUP_SESSION_TIMEOUT_MS),
-    (HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS, GROUP_HEARTBEAT_INTERVAL_MS),
-    (ASSIGNMENT_INTERVAL_MS, MIN_ASSIGNMENT_INTERVAL_MS, MAX_ASSIGNMENT_INTERVAL_MS, GROUP_ASSIGNMENT_INTERVAL_MS),
+    GroupTimeoutConfigKeys {
+        broker_default: SESSION_TIMEOUT_MS,
+        min: MIN_SESSION_TIMEOUT_MS,
+        max: MAX_SESSION_TIMEOUT_MS,
+        group_override: GROUP_SESSION_TIMEOUT_MS,
+    },
+    GroupTimeoutConfigKeys {
+        broker_default: HEARTBEAT_INTERVAL_MS,
+        min: MIN_HEARTBEAT_INTERVAL_MS,
+        max: MAX_HEARTBEAT_INTERVAL_MS,
+        group_override: GROUP_HEARTBEAT_INTERVAL_MS,
+    },
+    GroupTimeoutConfigKeys {
+        broker_default: ASSIGNMENT_INTERVAL_MS,
+        min: MIN_ASSIGNMENT_INTERVAL_MS,
+        max: MAX_ASSIGNMENT_INTERVAL_MS,
+        group_override: GROUP_ASSIGNMENT_INTERVAL_MS,
+    },
 ];
 
 /// Each per-group duration key, with the broker keys for its lower and upper bound.

@@ -104,16 +104,31 @@ keys! {
     GROUP_ASSIGNOR_NAME: Text = "streams.assignor.name", ("sticky"), OneOf(&["sticky"]), Medium, Honoured, ClusterWide;
 }
 
-/// Membership timing keys, as (broker default, lower bound, upper bound, per-group override).
+/// Membership timing keys.
 pub const GROUP_TIMES: [GroupTimeoutConfigKeys; 3] = [
-    (SESSION_TIMEOUT_MS, MIN_SESSION_TIMEOUT_MS, MAX_SESSION_TIMEOUT_MS, GROUP_SESSION_TIMEOUT_MS),
-    (HEARTBEAT_INTERVAL_MS, MIN_HEARTBEAT_INTERVAL_MS, MAX_HEARTBEAT_INTERVAL_MS, GROUP_HEARTBEAT_INTERVAL_MS),
-    (ASSIGNMENT_INTERVAL_MS, MIN_ASSIGNMENT_INTERVAL_MS, MAX_ASSIGNMENT_INTERVAL_MS, GROUP_ASSIGNMENT_INTERVAL_MS),
+    GroupTimeoutConfigKeys {
+        broker_default: SESSION_TIMEOUT_MS,
+        min: MIN_SESSION_TIMEOUT_MS,
+        max: MAX_SESSION_TIMEOUT_MS,
+        group_override: GROUP_SESSION_TIMEOUT_MS,
+    },
+    GroupTimeoutConfigKeys {
+        broker_default: HEARTBEAT_INTERVAL_MS,
+        min: MIN_HEARTBEAT_INTERVAL_MS,
+        max: MAX_HEARTBEAT_INTERVAL_MS,
+        group_override: GROUP_HEARTBEAT_INTERVAL_MS,
+    },
+    GroupTimeoutConfigKeys {
+        broker_default: ASSIGNMENT_INTERVAL_MS,
+        min: MIN_ASSIGNMENT_INTERVAL_MS,
+        max: MAX_ASSIGNMENT_INTERVAL_MS,
+        group_override: GROUP_ASSIGNMENT_INTERVAL_MS,
+    },
 ];
 
 /// Validates a group's streams configs, and returns the error message for the first violated rule.
 pub(super) fn rules(values: &ConfigValues, broker: &ConfigValues) -> Option<String> {
-    for (_, min, max, key) in GROUP_TIMES {
+    for GroupTimeoutConfigKeys { min, max, group_override: key, .. } in GROUP_TIMES {
         let value = values.get(key);
         let low = broker.get(min);
         let high = broker.get(max);

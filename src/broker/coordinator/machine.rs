@@ -58,12 +58,12 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     /// Creates an empty coordinator with a broker's settings.
     fn configured(values: &ConfigValues) -> Self;
 
-    /// Encodes a record's key and value. A tombstone has no value.
-    fn encode(record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError>;
+    /// Encodes a record's key and value.
+    fn encode(record: &Self::Record) -> Result<EncodedRecord, EncodeError>;
 
     /// Like [`Coordinator::encode`], but uses a format that every broker in the cluster can read, even during a rolling
     /// upgrade.
-    fn encode_for_cluster(&self, record: &Self::Record) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode_for_cluster(&self, record: &Self::Record) -> Result<EncodedRecord, EncodeError> {
         Self::encode(record)
     }
 
@@ -126,6 +126,15 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     /// Fails all waiting requests with NOT_COORDINATOR, because leadership has moved or this broker is stopping. Clears
     /// the coordinator's state.
     fn unload(&mut self, now: Timestamp) -> CoordinatorResultOf<Self>;
+}
+
+/// A coordinator's record as it is stored in the log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EncodedRecord {
+    /// The key, which starts with its type.
+    pub key: Bytes,
+    /// The value, or `None` for a tombstone.
+    pub value: Option<Bytes>,
 }
 
 /// The producer of a record in a transaction.

@@ -21,6 +21,8 @@ use super::groups::consumer::records::{self as consumer, ConsumerGroupRecord};
 use super::groups::offsets::CommittedOffset;
 use super::groups::share::records::{self as share, ShareGroupRecord};
 use super::groups::streams::records::{self as streams, StreamsGroupRecord};
+use crate::groups::encoding::TypedRecord;
+use crate::machine::EncodedRecord;
 
 message! {
     /// The key of an offset commit record.
@@ -198,36 +200,33 @@ impl GroupRecord {
     }
 
     /// Encodes the record's key and value.
-    pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    pub fn encode(&self) -> Result<EncodedRecord, EncodeError> {
         self.encode_with(consumer::MemberStateEncoding::Kafka)
     }
 
     /// Like [`GroupRecord::encode`], but with the given numbering for member states.
-    pub(super) fn encode_with(
-        &self,
-        codes: consumer::MemberStateEncoding,
-    ) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    pub(super) fn encode_with(&self, codes: consumer::MemberStateEncoding) -> Result<EncodedRecord, EncodeError> {
         match self {
             GroupRecord::Offset { group_id, topic, partition, value } => {
                 let key = OffsetCommitKey { group: group_id.into(), topic: topic.into(), partition: *partition };
                 let key = versioned(OFFSET_KEY, &key.to_bytes(0)?);
-                Ok((key, value.as_ref().map(encode_offset).transpose()?))
+                Ok(EncodedRecord { key, value: value.as_ref().map(encode_offset).transpose()? })
             }
             GroupRecord::Group { group_id, value } => {
                 let key = versioned(GROUP_KEY, &GroupMetadataKey { group: group_id.into() }.to_bytes(0)?);
-                Ok((key, value.as_ref().map(encode_group).transpose()?))
+                Ok(EncodedRecord { key, value: value.as_ref().map(encode_group).transpose()? })
             }
             GroupRecord::Consumer { group_id, record } => {
-                let (kind, key, value) = consumer::encode(group_id, record, codes)?;
-                Ok((versioned(kind, &key), value))
+                let TypedRecord { kind, key, value } = consumer::encode(group_id, record, codes)?;
+                Ok(EncodedRecord { key: versioned(kind, &key), value })
             }
             GroupRecord::Share { group_id, record } => {
-                let (kind, key, value) = share::encode(group_id, record)?;
-                Ok((versioned(kind, &key), value))
+                let TypedRecord { kind, key, value } = share::encode(group_id, record)?;
+                Ok(EncodedRecord { key: versioned(kind, &key), value })
             }
             GroupRecord::Streams { group_id, record } => {
-                let (kind, key, value) = streams::encode(group_id, record)?;
-                Ok((versioned(kind, &key), value))
+                let TypedRecord { kind, key, value } = streams::encode(group_id, record)?;
+                Ok(EncodedRecord { key: versioned(kind, &key), value })
             }
         }
     }

@@ -604,9 +604,14 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Returns the number of groups and the number of committed offsets.
-    pub fn size(&self) -> (usize, usize) {
-        (self.groups.len(), self.offsets.len())
+    /// Returns the number of groups.
+    pub fn group_count(&self) -> usize {
+        self.groups.len()
+    }
+
+    /// Returns the number of committed offsets.
+    pub fn offset_count(&self) -> usize {
+        self.offsets.len()
     }
 }
 

@@ -24,7 +24,7 @@ use strandline_common::blocking::DiskMutex;
 use strandline_common::clock::{ClockWorkGuard, SharedClock};
 use strandline_common::ids::Timestamp;
 use strandline_common::shutdown::Shutdown;
-use strandline_coordinator::machine::CoordinatorWrite;
+use strandline_coordinator::machine::{CoordinatorWrite, EncodedRecord};
 use strandline_coordinator::{
     Coordinator, CoordinatorEndTxnMarker, CoordinatorResultOf, CoordinatorWriteId, PendingRequestId,
     ProducerIdAndEpoch, TransactionalWrite,
@@ -430,7 +430,7 @@ pub fn batch<C: Coordinator>(records: &[C::Record], now: Timestamp) -> Result<By
 
 /// Builds one batch from encoded records. The batch is transactional if `producer` is set.
 fn build_batch(
-    records: impl Iterator<Item = Result<(Bytes, Option<Bytes>), EncodeError>>,
+    records: impl Iterator<Item = Result<EncodedRecord, EncodeError>>,
     producer: Option<ProducerIdAndEpoch>,
     now: Timestamp,
 ) -> Result<Bytes, CoordinatorBatchError> {
@@ -443,7 +443,7 @@ fn build_batch(
             ..BatchOptions::default()
         });
     for record in records {
-        let (key, value) = record?;
+        let EncodedRecord { key, value } = record?;
         builder.append(now, Some(&key), value.as_deref(), std::iter::empty());
     }
     Ok(builder.build()?)

@@ -14,6 +14,7 @@ use strandline_coordinator::groups::classic::member::ClassicMemberProtocol;
 use strandline_coordinator::groups::offsets::{
     CommitOffsetsRequest, OffsetFetchSelection, PartitionOffsetCommit, TopicOffsetCommit,
 };
+use strandline_coordinator::machine::EncodedRecord;
 use strandline_coordinator::records::CoordinatorRecordError;
 use strandline_coordinator::{
     CoordinatorResultOf, CoordinatorWriteId, GroupCoordinatorConfig, GroupCoordinatorShard, PendingRequestId,
@@ -205,7 +206,7 @@ impl Coordinator for CallingCoordinator {
         CallingCoordinator::default()
     }
 
-    fn encode(record: &Infallible) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &Infallible) -> Result<EncodedRecord, EncodeError> {
         match *record {}
     }
 

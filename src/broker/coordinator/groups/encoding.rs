@@ -34,14 +34,27 @@ pub(super) fn member_key(group_id: &str, member_id: &str) -> Result<Bytes, Encod
     MemberKey { group_id: group_id.into(), member_id: member_id.into() }.to_bytes(0)
 }
 
+/// An encoded record whose key is not yet prefixed with its type.
+#[derive(Debug)]
+pub(crate) struct TypedRecord {
+    pub(crate) kind: i16,
+    pub(crate) key: Bytes,
+    pub(crate) value: Option<Bytes>,
+}
+
+pub(super) struct KeyIds {
+    pub(super) group_id: String,
+    pub(super) member_id: String,
+}
+
 /// Decodes the group ID and member ID from a key. The member ID is empty unless `is_member_key` is set.
-pub(super) fn decode_key_ids(key: Bytes, is_member_key: bool) -> Result<(String, String), DecodeError> {
+pub(super) fn decode_key_ids(key: Bytes, is_member_key: bool) -> Result<KeyIds, DecodeError> {
     if is_member_key {
         let key = MemberKey::from_bytes(key, 0)?;
-        Ok((key.group_id.into(), key.member_id.into()))
+        Ok(KeyIds { group_id: key.group_id.into(), member_id: key.member_id.into() })
     } else {
         let key = GroupKey::from_bytes(key, 0)?;
-        Ok((key.group_id.into(), String::new()))
+        Ok(KeyIds { group_id: key.group_id.into(), member_id: String::new() })
     }
 }
 
@@ -55,14 +68,33 @@ pub(super) fn decode_value<M: Message>(value: Option<Bytes>) -> Result<Option<M>
     Ok(value.map(M::from_bytes_with_version).transpose()?.map(|(_, value)| value))
 }
 
+/// The version of a group's target assignment.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct TargetEpoch {
+    /// The group epoch that the assignment was computed for.
+    pub epoch: i32,
+    /// When the assignment was computed.
+    pub assigned_at: Timestamp,
+}
+
+/// The version of a consumer group or a share group.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct GroupEpoch {
+    /// The group epoch.
+    pub epoch: i32,
+    /// The hash of the group's topics.
+    pub metadata_hash: i64,
+}
+
 /// Encodes the epoch of a target assignment, and when it was computed.
-pub(super) fn encode_target(value: Option<(i32, Timestamp)>) -> Result<Option<Bytes>, EncodeError> {
+pub(super) fn encode_target(value: Option<TargetEpoch>) -> Result<Option<Bytes>, EncodeError> {
     encode_value(
-        value.map(|(assignment_epoch, assignment_timestamp)| TargetValue { assignment_epoch, assignment_timestamp }),
+        value.map(|target| TargetValue { assignment_epoch: target.epoch, assignment_timestamp: target.assigned_at }),
     )
 }
 
 /// Decodes what [`encode_target`] returns.
-pub(super) fn decode_target(value: Option<Bytes>) -> Result<Option<(i32, Timestamp)>, DecodeError> {
-    Ok(decode_value::<TargetValue>(value)?.map(|value| (value.assignment_epoch, value.assignment_timestamp)))
+pub(super) fn decode_target(value: Option<Bytes>) -> Result<Option<TargetEpoch>, DecodeError> {
+    Ok(decode_value::<TargetValue>(value)?
+        .map(|value| TargetEpoch { epoch: value.assignment_epoch, assigned_at: value.assignment_timestamp }))
 }

@@ -6,7 +6,7 @@
 pub mod admin;
 pub mod classic;
 pub mod consumer;
-mod encoding;
+pub(crate) mod encoding;
 pub(crate) mod kind;
 pub mod offsets;
 pub(crate) mod pending;
@@ -14,3 +14,5 @@ pub(crate) mod replicated;
 pub mod share;
 pub mod streams;
 pub mod timeouts;
+
+pub use encoding::{GroupEpoch, TargetEpoch};

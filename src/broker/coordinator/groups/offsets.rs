@@ -25,7 +25,7 @@ use strandline_protocol::ErrorCode;
 
 use super::kind::{GroupOperations, OffsetExpirationCondition};
 use super::pending::PendingTxnOffsets;
-use super::replicated::LastReplicatedOffsetCommits;
+use super::replicated::{LastReplicatedOffsetCommits, ReplicatedOffset};
 use crate::CoordinatorWriteId;
 use crate::records::GroupRecord;
 
@@ -145,6 +145,13 @@ pub(crate) struct ExpiredOffsets {
     pub(crate) leaves_no_offsets: bool,
 }
 
+/// A group's committed offset for one partition.
+struct PartitionOffset<'a> {
+    topic: &'a str,
+    partition: i32,
+    committed: &'a CommittedOffset,
+}
+
 /// All committed offsets, by group, topic and partition.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct OffsetStore {
@@ -209,12 +216,12 @@ impl OffsetStore {
     /// Returns the last replicated values of all of a group's offsets.
     fn read_all(&self, group_id: &str) -> BTreeMap<&str, BTreeMap<i32, &CommittedOffset>> {
         let mut topics: BTreeMap<&str, BTreeMap<i32, &CommittedOffset>> = BTreeMap::new();
-        for (topic, partition, offset) in self.of_group(group_id) {
-            topics.entry(topic).or_default().insert(partition, offset);
+        for PartitionOffset { topic, partition, committed } in self.of_group(group_id) {
+            topics.entry(topic).or_default().insert(partition, committed);
         }
 
         // Where a change is still waiting for replication, use the value from before that change.
-        for (topic, partition, offset) in self.replicated.of_group(group_id) {
+        for ReplicatedOffset { topic, partition, offset } in self.replicated.of_group(group_id) {
             let partitions = topics.entry(topic).or_default();
             match offset {
                 Some(offset) => partitions.insert(partition, offset),
@@ -226,23 +233,24 @@ impl OffsetStore {
         topics
     }
 
-    fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> {
+    fn of_group(&self, group_id: &str) -> impl Iterator<Item = PartitionOffset<'_>> {
         let topics = self.groups.get(group_id).into_iter().flatten();
-        topics.flat_map(|(topic, partitions)| partitions.iter().map(move |(p, offset)| (topic.as_str(), *p, offset)))
+        topics.flat_map(|(topic, partitions)| {
+            partitions.iter().map(move |(&partition, committed)| PartitionOffset { topic, partition, committed })
+        })
     }
 
     /// Returns the committed offsets of a group by topic and partition.
     pub(crate) fn committed(&self, group_id: &str) -> Vec<(TopicPartition, Offset)> {
-        let committed = |(topic, partition, committed): (&str, i32, &CommittedOffset)| {
-            (TopicPartition::new(topic, partition), committed.offset)
-        };
+        let committed =
+            |PartitionOffset { topic, partition, committed }| (TopicPartition::new(topic, partition), committed.offset);
         self.of_group(group_id).map(committed).collect()
     }
 
     /// Returns all stored offsets, keyed by group and partition.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ((String, TopicPartition), &CommittedOffset)> {
         self.groups.keys().flat_map(|group_id| {
-            self.of_group(group_id).map(|(topic, partition, committed)| {
+            self.of_group(group_id).map(|PartitionOffset { topic, partition, committed }| {
                 ((group_id.clone(), TopicPartition::new(topic, partition)), committed)
             })
         })
@@ -283,17 +291,15 @@ impl OffsetStore {
 
     /// Returns the records that delete all offsets of a group.
     pub(crate) fn delete_all(&self, group_id: &str) -> Vec<GroupRecord> {
-        self.of_group(group_id)
-            .map(|(topic, partition, _)| GroupRecord::offset(group_id, topic, partition, None))
-            .collect()
+        self.of_group(group_id).map(|entry| GroupRecord::offset(group_id, entry.topic, entry.partition, None)).collect()
     }
 
     /// Returns tombstones for every group's offsets of deleted topics. `is_deleted` receives a topic's name and ID.
     pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<GroupRecord> {
         let ids = self.groups.keys();
         ids.flat_map(|group_id| {
-            let gone = self.of_group(group_id).filter(|(topic, _, offset)| is_deleted(topic, offset.topic_id));
-            gone.map(move |(topic, partition, _)| GroupRecord::offset(group_id, topic, partition, None))
+            let gone = self.of_group(group_id).filter(|entry| is_deleted(entry.topic, entry.committed.topic_id));
+            gone.map(move |entry| GroupRecord::offset(group_id, entry.topic, entry.partition, None))
         })
         .collect()
     }

@@ -10,6 +10,13 @@ use super::offsets::CommittedOffset;
 use super::pending::{GroupTopicPartition, offset_key};
 use crate::CoordinatorWriteId;
 
+/// The last replicated value of a group's offset for one partition.
+pub(crate) struct ReplicatedOffset<'a> {
+    pub(crate) topic: &'a str,
+    pub(crate) partition: i32,
+    pub(crate) offset: Option<&'a CommittedOffset>,
+}
+
 /// The last replicated value of each offset that has an unreplicated change.
 #[derive(Debug, Default, Clone, PartialEq)]
 pub(crate) struct LastReplicatedOffsetCommits {
@@ -71,9 +78,13 @@ impl LastReplicatedOffsetCommits {
     }
 
     /// Returns the last replicated values of a group's offsets that have unreplicated changes.
-    pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = (&str, i32, Option<&CommittedOffset>)> {
+    pub(crate) fn of_group(&self, group_id: &str) -> impl Iterator<Item = ReplicatedOffset<'_>> {
         let entries = self.offsets.range(offset_key(group_id, "", i32::MIN)..);
         let entries = entries.take_while(move |((group, ..), _)| group == group_id);
-        entries.map(|((_, topic, partition), value)| (topic.as_str(), *partition, value.offset.as_ref()))
+        entries.map(|((_, topic, partition), value)| ReplicatedOffset {
+            topic,
+            partition: *partition,
+            offset: value.offset.as_ref(),
+        })
     }
 }

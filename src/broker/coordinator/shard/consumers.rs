@@ -41,6 +41,14 @@ pub(crate) struct PendingConsumerGroupChange {
     needs_rebalance: bool,
 }
 
+/// The effects of a valid heartbeat.
+struct ProcessedHeartbeat {
+    change: ConsumerGroupChange,
+    /// The tombstones of a group of another type that the consumer group replaces.
+    tombstones: Vec<GroupRecord>,
+    reply: ConsumerHeartbeatReply,
+}
+
 impl GroupCoordinatorShard {
     /// Handles ConsumerGroupHeartbeat. The reply may be deferred.
     pub fn consumer_heartbeat(
@@ -52,7 +60,7 @@ impl GroupCoordinatorShard {
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
         match self.process_consumer_heartbeat(request, topics, now) {
-            Ok((change, tombstones, reply)) => {
+            Ok(ProcessedHeartbeat { change, tombstones, reply }) => {
                 let reply = Some((token.id(), Ok(reply).into()));
                 self.write_change(change, tombstones, Some(&request.member_id), reply, &mut step, now);
             }
@@ -61,18 +69,18 @@ impl GroupCoordinatorShard {
         step
     }
 
-    /// Computes a heartbeat's change to the group, tombstones for any group that it replaces, and the reply.
+    /// Computes the effects of a heartbeat, without applying them.
     fn process_consumer_heartbeat(
         &self,
         request: &ConsumerHeartbeat,
         topics: TopicResolver<'_>,
         now: Timestamp,
-    ) -> Result<(ConsumerGroupChange, Vec<GroupRecord>, ConsumerHeartbeatReply), HeartbeatError> {
+    ) -> Result<ProcessedHeartbeat, HeartbeatError> {
         heartbeat::check(request, &self.config.consumer)?;
         let (mut change, tombstones) = self.find_or_create_consumer_group(request, topics.image, now)?;
         let view = TopicMetadataSnapshot::resolve(topics, &change.group, request, now)?;
         let reply = heartbeat::heartbeat(&mut change, request, &view, self.config_of(&request.group_id), now)?;
-        Ok((change, tombstones, reply))
+        Ok(ProcessedHeartbeat { change, tombstones, reply })
     }
 
     /// Finds or creates the consumer group for a heartbeat. If it replaces a group of another type, also returns that
@@ -124,7 +132,7 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let rejection = |error| (error, request.member_id.clone());
+        let rejection = |code| classic::JoinRejection { code, member_id: request.member_id.clone() };
         let joined = self.consumer_group(&request.group_id).ok_or(rejection(ErrorCode::UNKNOWN_MEMBER_ID));
         let joined = joined.and_then(|group| {
             // Only consumer subscriptions can be decoded.
@@ -144,7 +152,7 @@ impl GroupCoordinatorShard {
                 let reply = Some((token.id(), reply.into()));
                 self.write_change(change, Vec::new(), Some(&member_id), reply, &mut step, now);
             }
-            Err((error, member_id)) => step.reply(token, JoinGroupReply::error(&member_id, error)),
+            Err(rejection) => step.reply(token, JoinGroupReply::error(&rejection.member_id, rejection.code)),
         }
         step
     }

@@ -15,7 +15,7 @@ use crate::groups::classic::{ClassicGroupContext, join, rebalance, sync};
 use crate::groups::consumer::records::MemberStateEncoding;
 use crate::groups::kind::Group;
 use crate::groups::share::{ShareCoordinatorRpc, ShareCoordinatorRpcResult};
-use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
+use crate::machine::{Coordinator, CoordinatorWriteId, EncodedRecord, ProducerIdAndEpoch};
 use crate::records::{CoordinatorRecordError, GroupRecord};
 use crate::result::{GroupCoordinatorResult, GroupPostWriteActions, Reply};
 use crate::timers::CoordinatorTimerKey;
@@ -30,11 +30,11 @@ impl Coordinator for GroupCoordinatorShard {
         GroupCoordinatorShard::new(GroupCoordinatorConfig::new(values))
     }
 
-    fn encode(record: &GroupRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &GroupRecord) -> Result<EncodedRecord, EncodeError> {
         record.encode()
     }
 
-    fn encode_for_cluster(&self, record: &GroupRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode_for_cluster(&self, record: &GroupRecord) -> Result<EncodedRecord, EncodeError> {
         record.encode_with(self.state_codes)
     }
 

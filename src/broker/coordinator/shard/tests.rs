@@ -22,11 +22,16 @@ use super::*;
 use crate::groups::classic::leave::LeavingMember;
 use crate::groups::classic::member::ClassicMemberProtocol;
 use crate::groups::offsets::{CommittedOffset, PartitionOffsetCommit, TopicOffsetCommit};
+use crate::machine::EncodedRecord;
 use crate::{Coordinator, CoordinatorWriteId, PendingRequestId, groups};
 
 const SESSION: i32 = 10_000;
 const REBALANCE: i32 = 60_000;
 const DELAY: i64 = 3_000;
+
+fn group_and_offset_counts(shard: &GroupCoordinatorShard) -> (usize, usize) {
+    (shard.group_count(), shard.offset_count())
+}
 
 fn config() -> GroupCoordinatorConfig {
     let (values, _) = ConfigValues::broker::<_, &str, &str>([]).unwrap();
@@ -37,7 +42,7 @@ fn config() -> GroupCoordinatorConfig {
 /// replication.
 struct World {
     shard: GroupCoordinatorShard,
-    log: Vec<(Bytes, Option<Bytes>)>,
+    log: Vec<EncodedRecord>,
     now: Timestamp,
     next_token: u64,
     next_id: u128,
@@ -328,7 +333,7 @@ impl World {
     /// Returns a new shard rebuilt by replaying the log.
     fn restarted(&self) -> GroupCoordinatorShard {
         let mut shard = GroupCoordinatorShard::new(self.shard.config.clone());
-        for (key, value) in &self.log {
+        for EncodedRecord { key, value } in &self.log {
             shard.replay(key.clone(), value.clone(), None).unwrap();
         }
         shard

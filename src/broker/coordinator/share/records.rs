@@ -17,6 +17,7 @@ use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::SharePartitionKey;
 use super::states::{DeliveryState, ShareRecordState, ShareStateBatch};
+use crate::machine::EncodedRecord;
 use crate::records::CoordinatorRecordError;
 
 message! {
@@ -110,7 +111,7 @@ pub struct ShareUpdate {
 
 impl ShareStateRecord {
     /// Encodes the record's key and value.
-    pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    pub fn encode(&self) -> Result<EncodedRecord, EncodeError> {
         let SharePartitionKey { group_id, topic_id, partition } = &self.key;
         let key = StateKey { group_id: group_id.as_str().into(), topic_id: *topic_id, partition: *partition };
 
@@ -145,7 +146,7 @@ impl ShareStateRecord {
         let mut bytes = BytesMut::with_capacity(2 + key.len());
         bytes.put_i16(kind);
         bytes.put_slice(&key);
-        Ok((bytes.freeze(), value))
+        Ok(EncodedRecord { key: bytes.freeze(), value })
     }
 
     /// Decodes a record. Returns `None` if its key type is unknown.

@@ -81,6 +81,13 @@ enum ShareStatePruningPhase {
     Cutting,
 }
 
+/// The epochs below which requests for a share partition are rejected.
+#[derive(Debug, Clone, Copy)]
+struct FencingEpochs {
+    leader_epoch: LeaderEpoch,
+    state_epoch: i32,
+}
+
 /// The share partition states stored in one partition of `__share_group_state`.
 #[derive(Debug)]
 pub struct ShareCoordinatorShard {
@@ -88,7 +95,7 @@ pub struct ShareCoordinatorShard {
     updates_per_snapshot: i32,
     states: BTreeMap<SharePartitionKey, StoredShareState>,
     /// The highest leader epoch and state epoch of each share partition, including writes in flight.
-    fencing_epochs: BTreeMap<SharePartitionKey, (LeaderEpoch, i32)>,
+    fencing_epochs: BTreeMap<SharePartitionKey, FencingEpochs>,
     writes: BTreeMap<CoordinatorWriteId, ShareStatePostWriteActions>,
     next_write: u64,
     /// The number of records in flight for each share partition.
@@ -125,7 +132,8 @@ impl ShareCoordinatorShard {
     ) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         let known = self.states.get(&key);
-        let (leader_epoch, newest_state_epoch) = self.fencing_epochs.get(&key).copied().unwrap_or((-1, -1));
+        let FencingEpochs { leader_epoch, state_epoch: newest_state_epoch } =
+            self.fencing_epochs.get(&key).copied().unwrap_or(FencingEpochs { leader_epoch: -1, state_epoch: -1 });
         if state_epoch < newest_state_epoch {
             step.reply(token, ShareStateChangeResult(Err(ErrorCode::FENCED_STATE_EPOCH)));
             return step;
@@ -145,7 +153,7 @@ impl ShareCoordinatorShard {
         let epoch = known.map_or(0, |known| known.snapshot_epoch + 1);
         let snapshot = ShareSnapshot { epoch, state_epoch, created_at: now, written_at: now, update };
 
-        self.fencing_epochs.insert(key.clone(), (leader_epoch, state_epoch));
+        self.fencing_epochs.insert(key.clone(), FencingEpochs { leader_epoch, state_epoch });
         let record = ShareStateRecord { key, value: ShareStateRecordValue::Snapshot(snapshot) };
         self.write(&mut step, vec![record.clone()], ShareStatePostWriteActions::Change(Some(token.id()), vec![record]));
         step
@@ -164,8 +172,9 @@ impl ShareCoordinatorShard {
             return step;
         };
 
-        let (leader_fence, _) = self.fencing_epochs.entry(key.clone()).or_insert((-1, state.state_epoch));
-        if leader_epoch < *leader_fence {
+        let initial_fence = FencingEpochs { leader_epoch: -1, state_epoch: state.state_epoch };
+        let fence = self.fencing_epochs.entry(key.clone()).or_insert(initial_fence);
+        if leader_epoch < fence.leader_epoch {
             step.reply(token, ShareStateReadResult(Err(ErrorCode::FENCED_LEADER_EPOCH)));
             return step;
         }
@@ -176,7 +185,7 @@ impl ShareCoordinatorShard {
         }
 
         // Fence earlier leaders. Their last writes precede this record, so the reply includes them.
-        *leader_fence = leader_epoch;
+        fence.leader_epoch = leader_epoch;
         let update = ShareUpdate {
             leader_epoch,
             start_offset: state.start_offset,
@@ -203,11 +212,11 @@ impl ShareCoordinatorShard {
             return step;
         };
 
-        let (leader_fence, state_fence) =
-            self.fencing_epochs.entry(key.clone()).or_insert((state.leader_epoch, state.state_epoch));
-        let fencing_error = if update.leader_epoch < *leader_fence {
+        let initial_fence = FencingEpochs { leader_epoch: state.leader_epoch, state_epoch: state.state_epoch };
+        let fence = self.fencing_epochs.entry(key.clone()).or_insert(initial_fence);
+        let fencing_error = if update.leader_epoch < fence.leader_epoch {
             Some(ErrorCode::FENCED_LEADER_EPOCH)
-        } else if state_epoch < *state_fence {
+        } else if state_epoch < fence.state_epoch {
             Some(ErrorCode::FENCED_STATE_EPOCH)
         } else {
             None
@@ -217,7 +226,7 @@ impl ShareCoordinatorShard {
             return step;
         }
 
-        *leader_fence = update.leader_epoch;
+        fence.leader_epoch = update.leader_epoch;
 
         // A snapshot must include all earlier updates, so write one only if none is in flight.
         let is_snapshot_due =

@@ -19,7 +19,7 @@ use strandline_common::ids::TopicPartition;
 use strandline_protocol::{EncodeError, Message, Str, message};
 
 use super::transaction::{TransactionMetadata, TransactionState};
-use crate::machine::ProducerIdAndEpoch;
+use crate::machine::{EncodedRecord, ProducerIdAndEpoch};
 use crate::records::CoordinatorRecordError;
 
 message! {
@@ -65,11 +65,11 @@ pub struct TransactionRecord {
 
 impl TransactionRecord {
     /// Encodes the record's key and value.
-    pub fn encode(&self) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    pub fn encode(&self) -> Result<EncodedRecord, EncodeError> {
         let key = TransactionLogKey { transactional_id: Str::from(self.transactional_id.as_str()) };
         let key = versioned(KEY, &key.to_bytes(0)?);
         let value = self.value.as_ref().map(|value| encode(value, self.version)).transpose()?;
-        Ok((key, value))
+        Ok(EncodedRecord { key, value })
     }
 
     /// Decodes a record into a transactional ID and its state. Returns `None` if the key type, value version or state
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn record_round_trips_through_encoding() {
-        let (key, value) = record(1).encode().unwrap();
+        let EncodedRecord { key, value } = record(1).encode().unwrap();
         assert_eq!(&key[..], b"\0\0\0\x07billing");
         assert_eq!(
             TransactionRecord::decode(key.clone(), value).unwrap(),
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn version_0_omits_the_tagged_fields() {
-        let (key, value) = record(0).encode().unwrap();
+        let EncodedRecord { key, value } = record(0).encode().unwrap();
         let (_, value) = TransactionRecord::decode(key, value).unwrap().unwrap();
         let expected = TransactionMetadata { previous_id: -1, next_id: -1, version: 0, ..record(0).value.unwrap() };
         assert_eq!(value, Some(expected));
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn decode_skips_newer_versions_and_rejects_damaged_records() {
-        let (key, value) = record(1).encode().unwrap();
+        let EncodedRecord { key, value } = record(1).encode().unwrap();
         let value = value.unwrap();
         let later = [&[0, 9], &value[2..]].concat();
         assert_eq!(TransactionRecord::decode(key.clone(), Some(later.into())).unwrap(), None);

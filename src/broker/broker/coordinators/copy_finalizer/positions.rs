@@ -10,6 +10,7 @@ use strandline_common::job_names;
 use strandline_config::ConfigValues;
 use strandline_coordinator::groups::offsets::CommittedOffset;
 use strandline_coordinator::groups::share::records::{ShareGroupRecord, ShareStatePartitionMetadata};
+use strandline_coordinator::groups::{GroupEpoch, TargetEpoch};
 use strandline_coordinator::records::GroupRecord;
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::records::{self as share, ShareSnapshot, ShareStateRecordValue, ShareUpdate};
@@ -251,8 +252,8 @@ impl ClusterSnapshotRecovery<'_> {
 
         // The group and its target assignment are at epoch 1, with no topic hash and no assignment time.
         let records = [
-            ShareGroupRecord::Group(Some((1, 0))),
-            ShareGroupRecord::Target(Some((1, 0))),
+            ShareGroupRecord::Group(Some(GroupEpoch { epoch: 1, metadata_hash: 0 })),
+            ShareGroupRecord::Target(Some(TargetEpoch { epoch: 1, assigned_at: 0 })),
             ShareGroupRecord::States(Some(topics)),
         ];
         let records = records.map(|record| GroupRecord::Share { group_id: group.to_owned(), record });

@@ -70,10 +70,19 @@ pub fn as_heartbeat(request: &ClassicJoinRequest, image: &MetadataImage) -> Resu
     })
 }
 
+/// Why a JoinGroup request failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct JoinRejection {
+    /// The error code.
+    pub code: ErrorCode,
+    /// The member ID to include in the response.
+    pub member_id: String,
+}
+
 /// Handles JoinGroup. `heartbeat` must be the result of [`as_heartbeat`] for `request`.
 ///
 /// # Errors
-/// The error code, and the member ID to include in the response.
+/// If the member may not join, or must retry with the member ID in the rejection.
 pub fn join(
     change: &mut ConsumerGroupChange,
     request: &ClassicJoinRequest,
@@ -81,9 +90,9 @@ pub fn join(
     view: &TopicMetadataSnapshot,
     config: &ConsumerGroupConfig,
     now: Timestamp,
-) -> Result<JoinGroupReply, (ErrorCode, String)> {
+) -> Result<JoinGroupReply, JoinRejection> {
     let id = &heartbeat.member_id;
-    let reject = |code| Err((code, request.member_id.clone()));
+    let reject = |code| Err(JoinRejection { code, member_id: request.member_id.clone() });
     // A classic member may join a consumer group only if the migration policy allows at least one direction.
     let is_allowed = config.may_upgrade || config.may_downgrade;
     if !is_allowed || !supports(&change.group, id, &request.protocol_type, &request.protocols) {
@@ -92,7 +101,7 @@ pub fn join(
 
     let has_no_id = request.member_id.is_empty();
     if has_no_id && request.group_instance_id.is_none() && request.requires_known_member_id {
-        return Err((ErrorCode::MEMBER_ID_REQUIRED, id.clone()));
+        return Err(JoinRejection { code: ErrorCode::MEMBER_ID_REQUIRED, member_id: id.clone() });
     }
 
     let predecessor = request.group_instance_id.as_deref().and_then(|instance| change.group.static_member(instance));
@@ -106,7 +115,8 @@ pub fn join(
         _ => match change.group.members.get(id) {
             Some(member) => ConsumerGroupMember::clone(member),
             None => {
-                check_size(&change.group, config).map_err(|error| (error.code, request.member_id.clone()))?;
+                check_size(&change.group, config)
+                    .map_err(|error| JoinRejection { code: error.code, member_id: request.member_id.clone() })?;
                 ConsumerGroupMember::default()
             }
         },

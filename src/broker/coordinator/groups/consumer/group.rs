@@ -11,6 +11,7 @@ use super::records::{
     ResolvedTopicRegex,
 };
 use crate::CoordinatorWriteId;
+use crate::groups::encoding::{GroupEpoch, TargetEpoch};
 
 /// The epoch with which a static member leaves temporarily.
 pub const STATIC_MEMBER_LEAVE_EPOCH: i32 = -2;
@@ -72,8 +73,16 @@ impl ConsumerGroup {
     /// Applies a record. After compaction, a member's records may appear in any order.
     pub fn apply(&mut self, record: &ConsumerGroupRecord) {
         match record {
-            ConsumerGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
-            ConsumerGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
+            ConsumerGroupRecord::Group(value) => {
+                let value = value.unwrap_or_default();
+                self.epoch = value.epoch;
+                self.metadata_hash = value.metadata_hash;
+            }
+            ConsumerGroupRecord::Target(value) => {
+                let target = value.unwrap_or_default();
+                self.assignment_epoch = target.epoch;
+                self.assigned_at = target.assigned_at;
+            }
             ConsumerGroupRecord::Member(id, Some(subscription)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).subscription = subscription.clone();
             }
@@ -198,7 +207,7 @@ impl ConsumerGroupChange {
 
     /// Bumps the group epoch.
     pub fn begin_epoch(&mut self, metadata_hash: i64, now: Timestamp) {
-        self.write(ConsumerGroupRecord::Group(Some((self.group.epoch + 1, metadata_hash))));
+        self.write(ConsumerGroupRecord::Group(Some(GroupEpoch { epoch: self.group.epoch + 1, metadata_hash })));
         self.group.changed_at = now;
     }
 
@@ -226,7 +235,7 @@ impl ConsumerGroupChange {
         self.delete_unused_expressions();
         self.begin_epoch(self.group.metadata_hash, now);
         if self.group.members.is_empty() {
-            self.write(ConsumerGroupRecord::Target(Some((self.group.epoch, 0))));
+            self.write(ConsumerGroupRecord::Target(Some(TargetEpoch { epoch: self.group.epoch, assigned_at: 0 })));
         }
     }
 }

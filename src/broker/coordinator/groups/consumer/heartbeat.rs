@@ -31,7 +31,7 @@ use super::records::{
     ClassicProtocolMetadata, ConsumerGroupRecord, ConsumerMemberAssignment, ConsumerMemberMetadata, ResolvedTopicRegex,
 };
 use super::{PartitionsByTopic, target};
-use crate::groups::timeouts::next_heartbeat_ms;
+use crate::groups::timeouts::{TimeoutLimits, next_heartbeat_ms};
 use crate::result::write_error;
 
 /// The epoch with which a member leaves.
@@ -57,22 +57,23 @@ pub struct ConsumerGroupConfig {
     /// Whether a consumer group may become a classic group when only classic members are left.
     pub may_downgrade: bool,
     /// The minimum and maximum of the session timeout, the heartbeat interval and the assignment interval.
-    limits: [(i64, i64); 3],
+    limits: [TimeoutLimits; 3],
 }
 
 impl ConsumerGroupConfig {
     /// Reads the settings from a broker's configuration, clamping values to their limits.
     pub fn new(values: &ConfigValues) -> ConsumerGroupConfig {
-        let limits = group::LIMITS.map(|(_, min, max)| (values.get(min), values.get(max)));
+        let limits =
+            group::LIMITS.map(|(_, min, max)| TimeoutLimits { min_ms: values.get(min), max_ms: values.get(max) });
         let [session, heartbeat, assignment] = limits;
         let policy = values.get(key::GROUP_CONSUMER_MIGRATION_POLICY);
         let allows =
             |direction: &str| ["bidirectional", direction].iter().any(|name| policy.eq_ignore_ascii_case(name));
 
         ConsumerGroupConfig {
-            session_timeout_ms: clamp_to_limits(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS), session),
-            heartbeat_interval_ms: clamp_to_limits(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS), heartbeat),
-            assignment_interval_ms: clamp_to_limits(values.get(key::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS), assignment),
+            session_timeout_ms: session.apply(values.get(key::GROUP_CONSUMER_SESSION_TIMEOUT_MS)),
+            heartbeat_interval_ms: heartbeat.apply(values.get(key::GROUP_CONSUMER_HEARTBEAT_INTERVAL_MS)),
+            assignment_interval_ms: assignment.apply(values.get(key::GROUP_CONSUMER_ASSIGNMENT_INTERVAL_MS)),
             max_size: usize::try_from(values.get(key::GROUP_CONSUMER_MAX_SIZE)).unwrap_or(usize::MAX),
             assignors: values
                 .get(key::GROUP_CONSUMER_ASSIGNORS)
@@ -88,9 +89,9 @@ impl ConsumerGroupConfig {
     /// Returns the configuration with a group's own overrides applied, clamping values to their limits.
     pub fn with_overrides(&self, overrides: &ResourceConfigMap) -> ConsumerGroupConfig {
         let [session, heartbeat, assignment] = self.limits;
-        let value = |key: Key<IntMs>, limits: (i64, i64), broker_default: i64| {
+        let value = |key: Key<IntMs>, limits: TimeoutLimits, broker_default: i64| {
             let set = overrides.get(key.name()).and_then(|text| text.trim().parse().ok());
-            set.map_or(broker_default, |value| clamp_to_limits(value, limits))
+            set.map_or(broker_default, |value| limits.apply(value))
         };
 
         ConsumerGroupConfig {
@@ -104,11 +105,6 @@ impl ConsumerGroupConfig {
             ..self.clone()
         }
     }
-}
-
-fn clamp_to_limits(value: i64, limits: (i64, i64)) -> i64 {
-    let (min, max) = limits;
-    value.min(max).max(min)
 }
 
 /// A ConsumerGroupHeartbeat request. `None`, or -1 for the timeout, means that the value is unchanged.

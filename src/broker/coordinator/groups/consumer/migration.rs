@@ -24,6 +24,7 @@ use super::records::{
 use super::target::{knows_topics, metadata_hash};
 use crate::groups::classic::group::ClassicGroup;
 use crate::groups::classic::member;
+use crate::groups::encoding::{GroupEpoch, TargetEpoch};
 use crate::records::{ClassicGroupSnapshot, ClassicMemberSnapshot};
 
 /// Converts a classic group to a consumer group.
@@ -67,7 +68,7 @@ pub(crate) fn upgrade(
     });
     let topics: BTreeMap<String, SubscribedTopic> = topics.collect();
 
-    change.write(ConsumerGroupRecord::Group(Some((epoch, metadata_hash(&topics)))));
+    change.write(ConsumerGroupRecord::Group(Some(GroupEpoch { epoch, metadata_hash: metadata_hash(&topics) })));
     change.group.topics = topics.into();
     change.group.changed_at = now;
 
@@ -78,7 +79,7 @@ pub(crate) fn upgrade(
     }
 
     // Use timestamp 0, so that the assignment interval does not delay the new member's assignment.
-    change.write(ConsumerGroupRecord::Target(Some((epoch, 0))));
+    change.write(ConsumerGroupRecord::Target(Some(TargetEpoch { epoch, assigned_at: 0 })));
     Ok(change)
 }
 

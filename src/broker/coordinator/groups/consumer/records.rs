@@ -20,7 +20,8 @@ use strandline_protocol::{DecodeError, EncodeError, Str, message};
 use super::PartitionsByTopic;
 use crate::groups::classic::member::ClassicMemberProtocol;
 use crate::groups::encoding::{
-    decode_key_ids, decode_target, decode_value, encode_target, encode_value, group_key, member_key,
+    GroupEpoch, KeyIds, TargetEpoch, TypedRecord, decode_key_ids, decode_target, decode_value, encode_target,
+    encode_value, group_key, member_key,
 };
 
 message! {
@@ -101,11 +102,11 @@ const EXPRESSION: i16 = 16;
 #[derive(Debug, Clone, PartialEq)]
 pub enum ConsumerGroupRecord {
     /// The group's epoch and the hash of its topics.
-    Group(Option<(i32, i64)>),
+    Group(Option<GroupEpoch>),
     /// A member's subscription and client details.
     Member(String, Option<ConsumerMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
-    Target(Option<(i32, Timestamp)>),
+    Target(Option<TargetEpoch>),
     /// A member's target assignment.
     TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
@@ -240,19 +241,21 @@ pub(crate) fn encode(
     group_id: &str,
     record: &ConsumerGroupRecord,
     codes: MemberStateEncoding,
-) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+) -> Result<TypedRecord, EncodeError> {
     let group = || group_key(group_id);
     let part = |id: &str| member_key(group_id, id);
 
     Ok(match record {
         ConsumerGroupRecord::Group(value) => {
-            let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
-            (GROUP, group()?, encode_value(value)?)
+            let value = value.map(|GroupEpoch { epoch, metadata_hash }| GroupValue { epoch, metadata_hash });
+            TypedRecord { kind: GROUP, key: group()?, value: encode_value(value)? }
         }
         ConsumerGroupRecord::Member(member, value) => {
-            (MEMBER, part(member)?, encode_value(value.as_ref().map(member_value))?)
+            TypedRecord { kind: MEMBER, key: part(member)?, value: encode_value(value.as_ref().map(member_value))? }
         }
-        ConsumerGroupRecord::Target(value) => (TARGET, group()?, encode_target(*value)?),
+        ConsumerGroupRecord::Target(value) => {
+            TypedRecord { kind: TARGET, key: group()?, value: encode_target(*value)? }
+        }
         ConsumerGroupRecord::TargetMember(member, value) => {
             let topic = |(id, partitions): (&Uuid, &BTreeSet<i32>)| TargetPartitions {
                 topic_id: *id,
@@ -260,7 +263,7 @@ pub(crate) fn encode(
             };
             let value =
                 value.as_ref().map(|value| TargetMemberValue { topic_partitions: value.iter().map(topic).collect() });
-            (TARGET_MEMBER, part(member)?, encode_value(value)?)
+            TypedRecord { kind: TARGET_MEMBER, key: part(member)?, value: encode_value(value)? }
         }
         ConsumerGroupRecord::Current(member, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
@@ -270,7 +273,7 @@ pub(crate) fn encode(
                 assigned_partitions: by_topic(&value.assigned),
                 partitions_pending_revocation: by_topic(&value.revoked),
             });
-            (CURRENT, part(member)?, encode_value(value)?)
+            TypedRecord { kind: CURRENT, key: part(member)?, value: encode_value(value)? }
         }
         ConsumerGroupRecord::Expression(expression, value) => {
             let value = value.as_ref().map(|value| ExpressionValue {
@@ -278,7 +281,7 @@ pub(crate) fn encode(
                 version: 0,
                 timestamp: value.resolved_at,
             });
-            (EXPRESSION, part(expression)?, encode_value(value)?)
+            TypedRecord { kind: EXPRESSION, key: part(expression)?, value: encode_value(value)? }
         }
     })
 }
@@ -294,10 +297,11 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let (group_id, id) = decode_key_ids(key, !matches!(kind, GROUP | TARGET))?;
+    let KeyIds { group_id, member_id: id } = decode_key_ids(key, !matches!(kind, GROUP | TARGET))?;
     let record = match kind {
         GROUP => ConsumerGroupRecord::Group(
-            decode_value::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)),
+            decode_value::<GroupValue>(value)?
+                .map(|value| GroupEpoch { epoch: value.epoch, metadata_hash: value.metadata_hash }),
         ),
         TARGET => ConsumerGroupRecord::Target(decode_target(value)?),
         MEMBER => ConsumerGroupRecord::Member(id, decode_value::<MemberValue>(value)?.map(subscription)),
@@ -429,7 +433,7 @@ mod tests {
                 ConsumerMemberAssignment { epoch: 3, previous_epoch: 2, state, assigned: partitions.clone(), revoked };
             let record = ConsumerGroupRecord::Current("m".to_owned(), Some(current));
             for (codes, code) in [(MemberStateEncoding::Kafka, kafka_code), (MemberStateEncoding::FromOne, earlier)] {
-                let (kind, key, value) = encode("g", &record, codes).unwrap();
+                let TypedRecord { kind, key, value } = encode("g", &record, codes).unwrap();
                 assert_eq!(CurrentValue::from_bytes_with_version(value.clone().unwrap()).unwrap().1.state, code);
                 assert_eq!(decode(kind, key, value).unwrap(), Some(("g".to_owned(), record.clone())));
             }

@@ -11,6 +11,7 @@ use super::PartitionsByTopic;
 use super::assignor::{ConsumerAssignorMember, ServerSideAssignor};
 use super::group::{ConsumerGroup, ConsumerGroupChange, SubscribedTopic};
 use super::records::ConsumerGroupRecord;
+use crate::groups::encoding::TargetEpoch;
 
 /// Returns whether the cached metadata of the subscribed topics is current. After a restart, it is missing until a
 /// request supplies the cluster metadata.
@@ -87,5 +88,5 @@ pub fn assign(change: &mut ConsumerGroupChange, assignors: &[ServerSideAssignor]
             change.write(ConsumerGroupRecord::TargetMember(id, Some(partitions)));
         }
     }
-    change.write(ConsumerGroupRecord::Target(Some((change.group.epoch, now))));
+    change.write(ConsumerGroupRecord::Target(Some(TargetEpoch { epoch: change.group.epoch, assigned_at: now })));
 }

@@ -12,6 +12,7 @@ use crate::CoordinatorWriteId;
 use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::consumer::group::SubscribedTopic;
 use crate::groups::consumer::target::metadata_hash;
+use crate::groups::encoding::{GroupEpoch, TargetEpoch};
 use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
@@ -59,8 +60,16 @@ impl ShareGroup {
     /// Applies a record. After compaction, a member's records may appear in any order.
     pub fn apply(&mut self, record: &ShareGroupRecord) {
         match record {
-            ShareGroupRecord::Group(value) => (self.epoch, self.metadata_hash) = value.unwrap_or_default(),
-            ShareGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
+            ShareGroupRecord::Group(value) => {
+                let value = value.unwrap_or_default();
+                self.epoch = value.epoch;
+                self.metadata_hash = value.metadata_hash;
+            }
+            ShareGroupRecord::Target(value) => {
+                let target = value.unwrap_or_default();
+                self.assignment_epoch = target.epoch;
+                self.assigned_at = target.assigned_at;
+            }
             ShareGroupRecord::Member(id, Some(subscriber)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).metadata = subscriber.clone();
             }
@@ -198,7 +207,7 @@ impl ShareGroupChange {
     /// Bumps the group epoch.
     pub fn begin_epoch(&mut self) {
         let hash = metadata_hash(&self.group.topics);
-        self.write(ShareGroupRecord::Group(Some((self.group.epoch + 1, hash))));
+        self.write(ShareGroupRecord::Group(Some(GroupEpoch { epoch: self.group.epoch + 1, metadata_hash: hash })));
     }
 
     /// Removes a member.
@@ -208,7 +217,7 @@ impl ShareGroupChange {
         self.write(ShareGroupRecord::Member(member_id.to_owned(), None));
         self.begin_epoch();
         if self.group.members.is_empty() {
-            self.write(ShareGroupRecord::Target(Some((self.group.epoch, 0))));
+            self.write(ShareGroupRecord::Target(Some(TargetEpoch { epoch: self.group.epoch, assigned_at: 0 })));
         }
     }
 
@@ -235,7 +244,7 @@ impl ShareGroupChange {
                 self.write(ShareGroupRecord::TargetMember(id, Some(partitions)));
             }
         }
-        self.write(ShareGroupRecord::Target(Some((self.group.epoch, now))));
+        self.write(ShareGroupRecord::Target(Some(TargetEpoch { epoch: self.group.epoch, assigned_at: now })));
     }
 
     /// Moves one member to its target assignment. Other members are unaffected.

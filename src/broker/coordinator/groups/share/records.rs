@@ -14,12 +14,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::ids::Uuid;
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use crate::groups::consumer::PartitionsByTopic;
 use crate::groups::encoding::{
-    decode_key_ids, decode_target, decode_value, encode_target, encode_value, group_key, member_key,
+    GroupEpoch, KeyIds, TargetEpoch, TypedRecord, decode_key_ids, decode_target, decode_value, encode_target,
+    encode_value, group_key, member_key,
 };
 
 message! {
@@ -91,11 +92,11 @@ const STABLE: i8 = 0;
 #[derive(Debug, Clone, PartialEq)]
 pub enum ShareGroupRecord {
     /// The group's epoch and the hash of its topics.
-    Group(Option<(i32, i64)>),
+    Group(Option<GroupEpoch>),
     /// A member's subscription and client details.
     Member(String, Option<ShareMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
-    Target(Option<(i32, Timestamp)>),
+    Target(Option<TargetEpoch>),
     /// A member's target assignment.
     TargetMember(String, Option<PartitionsByTopic>),
     /// A member's current assignment.
@@ -158,14 +159,14 @@ impl ShareGroupRecord {
 }
 
 /// Encodes a record as its key type, key and value.
-pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<TypedRecord, EncodeError> {
     let group = || group_key(group_id);
     let member = |id: &str| member_key(group_id, id);
 
     Ok(match record {
         ShareGroupRecord::Group(value) => {
-            let value = value.map(|(epoch, metadata_hash)| GroupValue { epoch, metadata_hash });
-            (GROUP, group()?, encode_value(value)?)
+            let value = value.map(|GroupEpoch { epoch, metadata_hash }| GroupValue { epoch, metadata_hash });
+            TypedRecord { kind: GROUP, key: group()?, value: encode_value(value)? }
         }
         ShareGroupRecord::Member(id, value) => {
             let value = value.as_ref().map(|value| MemberValue {
@@ -174,12 +175,12 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
                 client_host: value.client_host.as_str().into(),
                 subscribed_topic_names: value.topics.iter().map(|topic| Str::from(topic.as_str())).collect(),
             });
-            (MEMBER, member(id)?, encode_value(value)?)
+            TypedRecord { kind: MEMBER, key: member(id)?, value: encode_value(value)? }
         }
-        ShareGroupRecord::Target(value) => (TARGET, group()?, encode_target(*value)?),
+        ShareGroupRecord::Target(value) => TypedRecord { kind: TARGET, key: group()?, value: encode_target(*value)? },
         ShareGroupRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue { topic_partitions: by_topic(value) });
-            (TARGET_MEMBER, member(id)?, encode_value(value)?)
+            TypedRecord { kind: TARGET_MEMBER, key: member(id)?, value: encode_value(value)? }
         }
         ShareGroupRecord::Current(id, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
@@ -188,7 +189,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
                 state: STABLE,
                 assigned_partitions: by_topic(&value.assigned),
             });
-            (CURRENT, member(id)?, encode_value(value)?)
+            TypedRecord { kind: CURRENT, key: member(id)?, value: encode_value(value)? }
         }
         ShareGroupRecord::States(value) => {
             let value = value.as_ref().map(|value| StatesValue {
@@ -200,7 +201,7 @@ pub(crate) fn encode(group_id: &str, record: &ShareGroupRecord) -> Result<(i16, 
                     .map(|(id, name)| NamedTopic { topic_id: *id, topic_name: name.as_str().into() })
                     .collect(),
             });
-            (STATES, group()?, encode_value(value)?)
+            TypedRecord { kind: STATES, key: group()?, value: encode_value(value)? }
         }
     })
 }
@@ -222,11 +223,12 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let (group_id, id) = decode_key_ids(key, is_member_key)?;
+    let KeyIds { group_id, member_id: id } = decode_key_ids(key, is_member_key)?;
     let record = match kind {
-        GROUP => {
-            ShareGroupRecord::Group(decode_value::<GroupValue>(value)?.map(|value| (value.epoch, value.metadata_hash)))
-        }
+        GROUP => ShareGroupRecord::Group(
+            decode_value::<GroupValue>(value)?
+                .map(|value| GroupEpoch { epoch: value.epoch, metadata_hash: value.metadata_hash }),
+        ),
         TARGET => ShareGroupRecord::Target(decode_target(value)?),
         MEMBER => {
             let member = decode_value::<MemberValue>(value)?.map(|value| ShareMemberMetadata {

@@ -128,35 +128,51 @@ struct ProcessLoad {
     threads: usize,
 }
 
+/// A member's local state for a task.
+#[derive(Debug)]
+struct LocalState<'a> {
+    was_standby: bool,
+    restored_offset: i64,
+    member_id: &'a str,
+}
+
 #[derive(Debug)]
 struct TaskAssignmentBuilder<'a> {
     members: BTreeMap<&'a str, StreamsMemberTasks<'a>>,
     previous_owners: BTreeMap<&'a StreamsTaskId, &'a str>,
     /// The members that have local state for each task: previous standbys first, then by descending restored offset.
-    local_states: BTreeMap<&'a StreamsTaskId, Vec<(bool, i64, &'a str)>>,
+    local_states: BTreeMap<&'a StreamsTaskId, Vec<LocalState<'a>>>,
     quota: StreamsTaskQuota,
 }
 
 impl<'a> TaskAssignmentBuilder<'a> {
     fn new(members: &'a BTreeMap<String, StreamsAssignorMember>) -> TaskAssignmentBuilder<'a> {
         let mut previous_owners = BTreeMap::new();
-        let mut local_states = BTreeMap::<&StreamsTaskId, Vec<(bool, i64, &str)>>::new();
+        let mut local_states = BTreeMap::<&StreamsTaskId, Vec<LocalState<'_>>>::new();
         for (id, member) in members {
             previous_owners.extend(member.previous_assignment.active.iter().map(|task| (task, id.as_str())));
             for task in member.previous_assignment.standby.iter() {
                 let offset = member.restored_offsets.get(task).copied().unwrap_or(0);
-                local_states.entry(task).or_default().push((true, offset, id));
+                local_states.entry(task).or_default().push(LocalState {
+                    was_standby: true,
+                    restored_offset: offset,
+                    member_id: id,
+                });
             }
             for (task, offset) in
                 member.restored_offsets.iter().filter(|(task, _)| !member.previous_assignment.standby.contains(task))
             {
-                local_states.entry(task).or_default().push((false, *offset, id));
+                local_states.entry(task).or_default().push(LocalState {
+                    was_standby: false,
+                    restored_offset: *offset,
+                    member_id: id,
+                });
             }
         }
 
         // Put the best candidates first: members with a standby task, then those with the highest restored offset.
         for holders in local_states.values_mut() {
-            holders.sort_by_key(|(has_standby, offset, _)| Reverse((*has_standby, *offset)));
+            holders.sort_by_key(|state| Reverse((state.was_standby, state.restored_offset)));
         }
 
         let members = members.iter().map(|(id, member)| {
@@ -221,7 +237,7 @@ impl<'a> TaskAssignmentBuilder<'a> {
     /// Assigns a task to the least loaded member that has local state for it. Returns whether it was assigned.
     fn assign_by_local_state(&mut self, task: &StreamsTaskId, role: TaskRole) -> bool {
         let mut best: Option<(ProcessLoad, usize, &str)> = None;
-        for (_, _, id) in self.local_states.get(task).into_iter().flatten() {
+        for LocalState { member_id: id, .. } in self.local_states.get(task).into_iter().flatten() {
             let Some(member) = self.members.get(id) else { continue };
             if role == TaskRole::Standby && self.process_has(member.process_id, task) {
                 continue;

@@ -14,6 +14,7 @@ use super::tasks::{StreamsTaskAssignment, StreamsTaskId};
 use super::topology::{self, ConfiguredTopology, TopologyStatus};
 use crate::CoordinatorWriteId;
 use crate::groups::consumer::group::STATIC_MEMBER_LEAVE_EPOCH;
+use crate::groups::encoding::TargetEpoch;
 use crate::groups::kind::{GroupOperations, OffsetExpirationCondition};
 use crate::groups::offsets::CommitOffsetsRequest;
 use crate::records::GroupRecord;
@@ -89,7 +90,11 @@ impl StreamsGroup {
     pub fn apply(&mut self, record: &StreamsGroupRecord) {
         match record {
             StreamsGroupRecord::Group(value) => self.epoch = value.clone().unwrap_or_default(),
-            StreamsGroupRecord::Target(value) => (self.assignment_epoch, self.assigned_at) = value.unwrap_or_default(),
+            StreamsGroupRecord::Target(value) => {
+                let target = value.unwrap_or_default();
+                self.assignment_epoch = target.epoch;
+                self.assigned_at = target.assigned_at;
+            }
             StreamsGroupRecord::Member(id, Some(thread)) => {
                 Arc::make_mut(self.members.entry(id.clone()).or_default()).metadata = thread.clone();
             }
@@ -297,7 +302,10 @@ impl StreamsGroupChange {
         if self.group.members.is_empty() {
             self.group.soft_state.first_assignment_at = None;
             self.group.soft_state.shutdown_requested_by = None;
-            self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, 0))));
+            self.write(StreamsGroupRecord::Target(Some(TargetEpoch {
+                epoch: self.group.epoch.number,
+                assigned_at: 0,
+            })));
         }
     }
 
@@ -336,7 +344,7 @@ impl StreamsGroupChange {
         }
 
         self.group.soft_state.first_assignment_at = None;
-        self.write(StreamsGroupRecord::Target(Some((self.group.epoch.number, now))));
+        self.write(StreamsGroupRecord::Target(Some(TargetEpoch { epoch: self.group.epoch.number, assigned_at: now })));
     }
 
     /// Returns the names of all topics in the topology.

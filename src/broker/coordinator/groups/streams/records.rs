@@ -15,13 +15,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use strandline_common::address::HostPort;
-use strandline_common::ids::Timestamp;
 use strandline_protocol::messages::streams_group_heartbeat::{Endpoint, KeyValue, Subtopology, TaskIds, Topology};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::tasks::{ActiveStreamsTasks, OwnedStreamsTasks, StreamsTaskAssignment, StreamsTaskId, StreamsTaskSet};
 use crate::groups::encoding::{
-    decode_key_ids, decode_target, decode_value, encode_target, encode_value, group_key, member_key,
+    KeyIds, TargetEpoch, TypedRecord, decode_key_ids, decode_target, decode_value, encode_target, encode_value,
+    group_key, member_key,
 };
 
 message! {
@@ -100,7 +100,7 @@ pub enum StreamsGroupRecord {
     /// A member's client and process details.
     Member(String, Option<StreamsMemberMetadata>),
     /// The epoch of the target assignment, and when it was computed.
-    Target(Option<(i32, Timestamp)>),
+    Target(Option<TargetEpoch>),
     /// A member's target assignment.
     TargetMember(String, Option<StreamsTaskAssignment>),
     /// A member's current assignment.
@@ -207,7 +207,7 @@ impl StreamsGroupRecord {
 }
 
 /// Encodes a record as its key type, key and value.
-pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16, Bytes, Option<Bytes>), EncodeError> {
+pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<TypedRecord, EncodeError> {
     let group = || group_key(group_id);
     let member = |id: &str| member_key(group_id, id);
 
@@ -220,7 +220,7 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 last_assignment_configs: (!value.configs.is_empty()).then(|| to_key_values(&value.configs)),
                 ..GroupValue::default()
             });
-            (GROUP, group()?, encode_value(value)?)
+            TypedRecord { kind: GROUP, key: group()?, value: encode_value(value)? }
         }
         StreamsGroupRecord::Member(id, value) => {
             let value = value.as_ref().map(|value| MemberValue {
@@ -234,16 +234,16 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 user_endpoint: value.endpoint.as_ref().map(endpoint),
                 client_tags: to_key_values(&value.tags),
             });
-            (MEMBER, member(id)?, encode_value(value)?)
+            TypedRecord { kind: MEMBER, key: member(id)?, value: encode_value(value)? }
         }
-        StreamsGroupRecord::Target(value) => (TARGET, group()?, encode_target(*value)?),
+        StreamsGroupRecord::Target(value) => TypedRecord { kind: TARGET, key: group()?, value: encode_target(*value)? },
         StreamsGroupRecord::TargetMember(id, value) => {
             let value = value.as_ref().map(|value| TargetMemberValue {
                 active_tasks: value.active.ids(),
                 standby_tasks: value.standby.ids(),
                 warmup_tasks: value.warmup.ids(),
             });
-            (TARGET_MEMBER, member(id)?, encode_value(value)?)
+            TypedRecord { kind: TARGET_MEMBER, key: member(id)?, value: encode_value(value)? }
         }
         StreamsGroupRecord::Current(id, value) => {
             let value = value.as_ref().map(|value| CurrentValue {
@@ -257,13 +257,13 @@ pub(crate) fn encode(group_id: &str, record: &StreamsGroupRecord) -> Result<(i16
                 standby_tasks_pending_revocation: to_wire_tasks(&value.revoked.standby),
                 warmup_tasks_pending_revocation: to_wire_tasks(&value.revoked.warmup),
             });
-            (CURRENT, member(id)?, encode_value(value)?)
+            TypedRecord { kind: CURRENT, key: member(id)?, value: encode_value(value)? }
         }
         StreamsGroupRecord::Topology(value) => {
             let value = value
                 .as_ref()
                 .map(|value| TopologyValue { epoch: value.epoch, subtopologies: value.subtopologies.clone() });
-            (TOPOLOGY, group()?, encode_value(value)?)
+            TypedRecord { kind: TOPOLOGY, key: group()?, value: encode_value(value)? }
         }
     })
 }
@@ -280,7 +280,7 @@ pub(crate) fn decode(
         return Ok(None);
     }
 
-    let (group_id, id) = decode_key_ids(key, is_member_key)?;
+    let KeyIds { group_id, member_id: id } = decode_key_ids(key, is_member_key)?;
     let record = match kind {
         GROUP => StreamsGroupRecord::Group(decode_value::<GroupValue>(value)?.map(|value| GroupEpochMetadata {
             number: value.epoch,

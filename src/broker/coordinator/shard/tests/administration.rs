@@ -46,7 +46,7 @@ fn delete_groups_removes_only_empty_groups_and_their_offsets() {
     let errors: Vec<_> = reply.iter().map(|group| group.error).collect();
     assert_eq!(errors, [ErrorCode::NON_EMPTY_GROUP, ErrorCode::NONE, ErrorCode::GROUP_ID_NOT_FOUND]);
     assert!(world.shard.group("simple").is_none() && world.offset("simple", "t").is_none());
-    assert_eq!(world.restarted().size(), (1, 0));
+    assert_eq!(group_and_offset_counts(&world.restarted()), (1, 0));
 }
 
 #[test]

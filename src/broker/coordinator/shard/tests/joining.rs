@@ -355,5 +355,5 @@ fn waiting_members_get_an_error_when_the_coordinator_moves() {
     let step = world.shard.unload(world.now);
     world.take(step);
     assert_eq!(world.joined(joining).error, ErrorCode::NOT_COORDINATOR);
-    assert_eq!((world.shard.size(), world.shard.next_deadline()), ((0, 0), None));
+    assert_eq!((group_and_offset_counts(&world.shard), world.shard.next_deadline()), ((0, 0), None));
 }

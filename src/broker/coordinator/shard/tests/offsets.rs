@@ -23,7 +23,7 @@ fn offset_takes_effect_only_after_it_is_written() {
     let mut world = World::new();
     world.write_error = Some(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     assert_eq!(world.commit("g", "", -1, "t", 5), ErrorCode::NOT_COORDINATOR);
-    assert_eq!((world.offset("g", "t"), world.shard.size()), (None, (0, 0)));
+    assert_eq!((world.offset("g", "t"), group_and_offset_counts(&world.shard)), (None, (0, 0)));
     let request = world.commit_of("g", "", -1, "t", 6);
     let step = world.shard.commit(PendingRequestId(99).into(), request, world.now);
     assert_eq!((step.replies.len(), step.writes.len(), world.offset("g", "t")), (0, 1, None));
@@ -107,7 +107,7 @@ fn empty_group_offsets_expire_relative_to_when_it_became_empty() {
     world.wait(2 * CHECK);
     assert_eq!(world.offset("g", "t"), None);
     assert!(world.shard.group("g").is_none());
-    assert_eq!(world.restarted().size(), (0, 0));
+    assert_eq!(group_and_offset_counts(&world.restarted()), (0, 0));
 }
 
 #[test]
@@ -228,7 +228,7 @@ fn metadata_update_deletes_offsets_of_recreated_topics() {
     // The offset for `v` has no topic ID and no deletion was reported, so it is kept.
     let left: Vec<_> = ["t", "u", "v", "w"].into_iter().filter(|topic| world.offset("g", topic).is_some()).collect();
     assert_eq!(left, ["v"]);
-    assert_eq!(world.restarted().size().1, 1);
+    assert_eq!(world.restarted().offset_count(), 1);
 }
 
 #[test]
@@ -244,8 +244,8 @@ fn replayed_transactional_offsets_apply_only_on_commit() {
         let fetched = shard.fetch_offsets("g", &OffsetFetchSelection::All);
         fetched.first().and_then(|(_, partitions)| partitions[0].1.clone()).map(|committed| committed.offset)
     };
-    shard.replay(first.0, first.1, Some(one)).unwrap();
-    shard.replay(second.0, second.1, Some(other)).unwrap();
+    shard.replay(first.key, first.value, Some(one)).unwrap();
+    shard.replay(second.key, second.value, Some(other)).unwrap();
     assert_eq!(offset(&shard), None);
     shard.replay_marker(one, true);
     assert_eq!(offset(&shard), Some(5));

@@ -53,16 +53,16 @@ fn record_encoding_matches_kafka() {
         expire_timestamp: None,
         topic_id: Uuid::ZERO,
     };
-    let (key, bytes) = GroupRecord::offset("g", "t", 1, Some(value.clone())).encode().unwrap();
+    let EncodedRecord { key, value: bytes } = GroupRecord::offset("g", "t", 1, Some(value.clone())).encode().unwrap();
     assert_eq!(key, &b"\0\x01\0\x01g\0\x01t\0\0\0\x01"[..]);
     assert_eq!(bytes.unwrap(), &b"\0\x04\0\0\0\0\0\0\0\x07\0\0\0\x02\x02m\0\0\0\0\0\0\0\x09\0"[..]);
     let expiring = CommittedOffset { expire_timestamp: Some(11), leader_epoch: -1, ..value };
-    let (_, bytes) = GroupRecord::offset("g", "t", 1, Some(expiring)).encode().unwrap();
+    let EncodedRecord { value: bytes, .. } = GroupRecord::offset("g", "t", 1, Some(expiring)).encode().unwrap();
     assert_eq!(bytes.unwrap(), &b"\0\x01\0\0\0\0\0\0\0\x07\0\x01m\0\0\0\0\0\0\0\x09\0\0\0\0\0\0\0\x0b"[..]);
     let mut world = World::new();
     let request = world.request("g", "");
     world.send_join(request);
-    let (key, value) = world.log[0].clone();
+    let EncodedRecord { key, value } = world.log[0].clone();
     assert_eq!(key, &b"\0\x02\0\x01g"[..]);
     assert_eq!(value.unwrap(), &b"\0\x03\0\0\0\0\0\0\xff\xff\xff\xff\0\0\0\0\0\0\x03\xe8\0\0\0\0"[..]);
 }
@@ -79,7 +79,7 @@ fn version_0_records_are_decoded() {
     let group = shard.group("g").unwrap();
     assert_eq!((group.generation_id(), group.state(), group.state_since()), (4, ClassicGroupState::Stable, None));
     assert_eq!(group.members()["m"].rebalance_timeout_ms, 10_000);
-    assert_eq!(shard.size(), (1, 1));
+    assert_eq!(group_and_offset_counts(&shard), (1, 1));
 }
 
 /// Records written by Apache Kafka 4.3.1 for two console consumer groups: `h`, whose member joined, committed and left,
@@ -125,7 +125,7 @@ fn records_written_by_kafka_round_trip_byte_for_byte() {
         let key = bytes_of(key);
         let value = Some(bytes_of(value));
         let record = GroupRecord::decode(key.clone(), value.clone()).unwrap().unwrap();
-        assert_eq!(record.encode().unwrap(), (key.clone(), value.clone()));
+        assert_eq!(record.encode().unwrap(), EncodedRecord { key: key.clone(), value: value.clone() });
         shard.replay(key, value, None).unwrap();
     }
     let empty = shard.group("h").unwrap();

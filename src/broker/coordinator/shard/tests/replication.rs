@@ -110,7 +110,7 @@ fn deletions_also_remove_unreplicated_offsets() {
         world.take(step);
         assert_eq!(world.offset("g", "t"), Some(5), "the deletion of the {what} may still be lost");
         world.replicate();
-        assert_eq!((world.shard.size().1, world.restarted().size().1), (0, 0), "{what}");
+        assert_eq!((world.shard.offset_count(), world.restarted().offset_count()), (0, 0), "{what}");
         assert_eq!((world.offset("g", "t"), world.offset("g", "u")), (None, None), "{what}");
     }
 }

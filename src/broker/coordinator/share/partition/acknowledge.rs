@@ -5,6 +5,7 @@
 //! partition are rejected.
 
 use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::runs::OffsetRun;
 use strandline_protocol::ErrorCode;
 
 use super::{AcquisitionLock, InFlightRecordState, SharePartition, SharePartitionEffects};
@@ -57,19 +58,20 @@ pub struct ShareAcknowledgement {
 }
 
 impl ShareAcknowledgement {
-    /// Splits the acknowledgement into ranges that each have a single type.
-    fn ranges(&self) -> Vec<(Offset, Offset, AcknowledgeType)> {
-        let mut ranges: Vec<(Offset, Offset, AcknowledgeType)> = Vec::new();
+    /// Splits the acknowledgement into runs that each have a single type.
+    fn runs(&self) -> Vec<OffsetRun<AcknowledgeType>> {
+        let mut runs: Vec<OffsetRun<AcknowledgeType>> = Vec::new();
         for (offset, decision) in (self.first..).zip(&self.decisions) {
-            match ranges.last_mut() {
-                Some((_, last, known)) if known == decision => *last = offset,
-                _ => ranges.push((offset, offset, *decision)),
+            match runs.last_mut() {
+                Some(run) if run.value == *decision => run.last = offset,
+                _ => runs.push(OffsetRun { first: offset, last: offset, value: *decision }),
             }
         }
-        if let ([_], Some((_, last, _))) = (&*self.decisions, ranges.last_mut()) {
-            *last = self.last;
+
+        if let ([_], Some(run)) = (&*self.decisions, runs.last_mut()) {
+            run.last = self.last;
         }
-        ranges
+        runs
     }
 }
 
@@ -108,7 +110,7 @@ impl SharePartition {
         }
 
         let mut has_changes = false;
-        for (first, last, decision) in acknowledgements.iter().flat_map(ShareAcknowledgement::ranges) {
+        for OffsetRun { first, last, value: decision } in acknowledgements.iter().flat_map(ShareAcknowledgement::runs) {
             let first = first.max(self.start_offset);
             if first > last {
                 // Retention has deleted these records.

@@ -8,13 +8,20 @@ use super::{DeadLetterRange, InFlightRecordState, SharePartition, SharePartition
 use crate::machine::PendingRequestId;
 use crate::share::states::{DeliveryState, ShareRecordState};
 
+/// An inclusive range of offsets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct RecordRange {
+    first: Offset,
+    last: Offset,
+}
+
 /// The changes that go into one write.
 #[derive(Debug, Default)]
 struct PendingShareStateChanges {
     /// The ranges of records that have changed.
-    ranges: Vec<(Offset, Offset)>,
+    ranges: Vec<RecordRange>,
     /// The ranges in the `Persisting` state, which become final when the write succeeds.
-    persisting_ranges: Vec<(Offset, Offset)>,
+    persisting_ranges: Vec<RecordRange>,
     /// The acknowledgement requests that are waiting for the write.
     waiting_requests: Vec<PendingRequestId>,
 }
@@ -44,7 +51,7 @@ impl ShareStateWriteQueue {
     }
 
     pub(super) fn add(&mut self, first: Offset, last: Offset) {
-        self.queued.ranges.push((first, last));
+        self.queued.ranges.push(RecordRange { first, last });
     }
 
     /// Defers the reply to an acknowledgement until the queued changes are written.
@@ -76,7 +83,7 @@ impl SharePartition {
 
         let mut batches = Vec::new();
         let mut newly_done = 0;
-        for (first, last) in &changes.ranges {
+        for RecordRange { first, last } in &changes.ranges {
             for run in self.records.within((*first).max(self.start_offset), *last) {
                 let mut delivery_count = run.value.delivery_count;
                 let state = match &run.value.state {
@@ -89,7 +96,7 @@ impl SharePartition {
                     }
                     InFlightRecordState::Done(state) => *state,
                     InFlightRecordState::Persisting(_, state) => {
-                        changes.persisting_ranges.push((run.first, run.last));
+                        changes.persisting_ranges.push(RecordRange { first: run.first, last: run.last });
                         if state.is_done() {
                             newly_done += run.last - run.first + 1;
                         }
@@ -130,7 +137,7 @@ impl SharePartition {
         match result {
             Ok(()) => {
                 self.is_start_persisted = true;
-                for (first, last) in changes.persisting_ranges {
+                for RecordRange { first, last } in changes.persisting_ranges {
                     self.finalize_range(first, last, &mut effects);
                 }
                 self.advance_start_offset();
@@ -139,7 +146,7 @@ impl SharePartition {
                 // The write may or may not have reached the log, so repeat all its changes in the next write.
                 self.writes.force_write();
                 self.writes.queued.ranges.extend(changes.ranges);
-                for (first, last) in changes.persisting_ranges {
+                for RecordRange { first, last } in changes.persisting_ranges {
                     self.roll_back(first, last);
                 }
                 // The restored locks may have expired during the write, so force a check.
@@ -210,13 +217,13 @@ impl SharePartition {
 }
 
 /// Sorts the ranges, and merges those that overlap or are adjacent.
-fn merge_ranges(mut ranges: Vec<(Offset, Offset)>) -> Vec<(Offset, Offset)> {
+fn merge_ranges(mut ranges: Vec<RecordRange>) -> Vec<RecordRange> {
     ranges.sort_unstable();
-    let mut merged: Vec<(Offset, Offset)> = Vec::with_capacity(ranges.len());
-    for (first, last) in ranges {
+    let mut merged: Vec<RecordRange> = Vec::with_capacity(ranges.len());
+    for RecordRange { first, last } in ranges {
         match merged.last_mut() {
-            Some((_, end)) if first <= *end + 1 => *end = last.max(*end),
-            _ => merged.push((first, last)),
+            Some(previous) if first <= previous.last + 1 => previous.last = last.max(previous.last),
+            _ => merged.push(RecordRange { first, last }),
         }
     }
     merged

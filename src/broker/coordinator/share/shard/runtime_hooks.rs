@@ -7,10 +7,10 @@ use strandline_metadata::MetadataImage;
 use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{
-    Reply, ShareCoordinatorResult, ShareCoordinatorShard, ShareStateChangeResult, ShareStateLogRequest,
+    FencingEpochs, Reply, ShareCoordinatorResult, ShareCoordinatorShard, ShareStateChangeResult, ShareStateLogRequest,
     ShareStateLogResponse, ShareStatePostWriteActions, ShareStatePruningPhase, ShareStateReadResult,
 };
-use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
+use crate::machine::{Coordinator, CoordinatorWriteId, EncodedRecord, ProducerIdAndEpoch};
 use crate::records::CoordinatorRecordError;
 use crate::share::SharePartitionKey;
 use crate::share::records::{ShareStateRecord, ShareStateRecordValue};
@@ -31,7 +31,7 @@ impl Coordinator for ShareCoordinatorShard {
         ShareCoordinatorShard::new(values.get(share::UPDATES_PER_SNAPSHOT))
     }
 
-    fn encode(record: &ShareStateRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &ShareStateRecord) -> Result<EncodedRecord, EncodeError> {
         record.encode()
     }
 
@@ -52,7 +52,7 @@ impl Coordinator for ShareCoordinatorShard {
 
     fn on_loaded(&mut self, _: LeaderEpoch, _: Timestamp) -> ShareCoordinatorResult {
         let fence = |(key, state): (&SharePartitionKey, &super::StoredShareState)| {
-            (key.clone(), (state.leader_epoch, state.state_epoch))
+            (key.clone(), FencingEpochs { leader_epoch: state.leader_epoch, state_epoch: state.state_epoch })
         };
         self.fencing_epochs = self.states.iter().map(fence).collect();
         ShareCoordinatorResult::default()

@@ -4,7 +4,7 @@ use strandline_common::ids::Uuid;
 use strandline_common::runs::OffsetRun;
 
 use super::*;
-use crate::machine::Coordinator;
+use crate::machine::{Coordinator, EncodedRecord};
 use crate::share::states::{DeliveryState, ShareRecordState};
 
 /// A shard with a simulated log.
@@ -91,7 +91,7 @@ impl World {
     fn reloaded(&self) -> ShareCoordinatorShard {
         let mut next = ShareCoordinatorShard::new(500);
         for record in &self.log[self.start..] {
-            let (key, value) = record.encode().unwrap();
+            let EncodedRecord { key, value } = record.encode().unwrap();
             next.replay(key, value, None).unwrap();
         }
         let _ = next.on_loaded(0, 0);

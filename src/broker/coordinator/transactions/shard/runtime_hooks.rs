@@ -10,7 +10,7 @@ use super::{
     ProducerIdRequest, Reply, TransactionConfig, TxnCoordinatorResult, TxnCoordinatorRpc, TxnCoordinatorRpcResult,
     TxnCoordinatorShard,
 };
-use crate::machine::{Coordinator, CoordinatorWriteId, ProducerIdAndEpoch};
+use crate::machine::{Coordinator, CoordinatorWriteId, EncodedRecord, ProducerIdAndEpoch};
 use crate::records::CoordinatorRecordError;
 use crate::result::write_error;
 use crate::transactions::partitions::AddTxnPartitionsReply;
@@ -31,7 +31,7 @@ impl Coordinator for TxnCoordinatorShard {
         TxnCoordinatorShard::new(TransactionConfig::new(values))
     }
 
-    fn encode(record: &TransactionRecord) -> Result<(Bytes, Option<Bytes>), EncodeError> {
+    fn encode(record: &TransactionRecord) -> Result<EncodedRecord, EncodeError> {
         record.encode()
     }
 

@@ -7,10 +7,8 @@ mod property;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bytes::Bytes;
-
 use super::*;
-use crate::machine::Coordinator;
+use crate::machine::{Coordinator, EncodedRecord};
 
 const TIMEOUT: i32 = 60_000;
 /// The leader epoch of the shard's partition.
@@ -23,7 +21,7 @@ fn config() -> TransactionConfig {
 /// A shard with a simulated log and clock. Writes and markers succeed immediately, unless a test fails or delays them.
 struct World {
     shard: TxnCoordinatorShard,
-    log: Vec<(Bytes, Option<Bytes>)>,
+    log: Vec<EncodedRecord>,
     now: Timestamp,
     next_token: u64,
     next_id: ProducerId,
@@ -188,7 +186,7 @@ impl World {
     /// Returns a new shard rebuilt by replaying the log. It has not sent any markers yet.
     fn restarted(&self) -> TxnCoordinatorShard {
         let mut shard = TxnCoordinatorShard::new(self.shard.config.clone());
-        for (key, value) in &self.log {
+        for EncodedRecord { key, value } in &self.log {
             shard.replay(key.clone(), value.clone(), None).unwrap();
         }
         shard
