@@ -2,11 +2,12 @@
 //! and the batches after the snapshot.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use strandline_common::ids::Offset;
-use strandline_record::EndTxnMarker;
+use strandline_common::ids::{Offset, Timestamp};
+use strandline_record::{Batch, EndTxnMarker};
 
 use super::append::producer_batch;
 use super::error::{FileCorruption, StorageError};
@@ -21,7 +22,7 @@ use super::{in_doubt, producer_history, producer_snapshot};
 
 /// The approximate number of bytes to replay before a snapshot that has no history. In-flight batches are close
 /// together in the log.
-const READ_BACK: u64 = 16 << 20;
+const HISTORY_REPLAY_BYTES: u64 = 16 << 20;
 
 /// What the absence of a producer snapshot means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,27 +80,21 @@ pub(super) fn repair_aborted(
     manifest: &LogManifest,
     aborted: &mut Vec<AbortedTxn>,
 ) -> Result<bool, StorageError> {
-    let mut first_replayed = 0;
-    // If the manifest's checksum confirms the entries that it covers, only the later segments need a replay.
-    if manifest.matches_aborted(aborted) {
-        first_replayed = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
-        // Restoring the producers has already replayed the unsynced part of the active segment.
-        if manifest.is_empty() || first_replayed + 1 >= segments.len() {
-            return Ok(false);
-        }
-    }
+    let Some(first_index) = first_unconfirmed_segment(segments, manifest, aborted) else { return Ok(false) };
+    let replay_from = segments[first_index].base_offset();
 
-    let Some(from) = segments.get(first_replayed).map(|segment| segment.base_offset()) else { return Ok(false) };
-
-    let earlier_segments = &segments[..=first_replayed];
+    // A transaction that is aborted in the replayed segments may have begun before them, so the replay starts from
+    // the producer state at `replay_from`.
+    let leading_segments = &segments[..=first_index];
     let mut states =
-        find_producers(file_cache, dir, earlier_segments, from, MissingSnapshot::ReplayLog, &mut Vec::new())?.states;
-    let mut rebuilt: Vec<_> =
-        aborted.iter().filter(|txn| first_replayed > 0 && txn.last_offset < from).copied().collect();
-    for segment in &segments[first_replayed..] {
-        replay(segment, from, Offset::MAX, &mut states, &mut rebuilt)
-            .map_err(StorageError::io("reading", &segment.path()))?;
+        find_producers(file_cache, dir, leading_segments, replay_from, MissingSnapshot::ReplayLog, &mut Vec::new())?
+            .states;
+
+    let mut rebuilt = Vec::new();
+    if first_index > 0 {
+        rebuilt.extend(aborted.iter().filter(|txn| txn.last_offset < replay_from).copied());
     }
+    replay_segments(&segments[first_index..], replay_from..Offset::MAX, &mut states, &mut rebuilt)?;
     keep_indexed_if_damaged(segments, aborted, &mut rebuilt);
 
     // If the entries still do not match, an abort marker may have been lost in a damaged range.
@@ -110,6 +105,23 @@ pub(super) fn repair_aborted(
     let has_changed = rebuilt != *aborted;
     *aborted = rebuilt;
     Ok(has_changed)
+}
+
+/// Returns the index of the first segment whose entries in `aborted` must be rebuilt, or `None` if there is none.
+fn first_unconfirmed_segment(
+    segments: &[Arc<Segment>],
+    manifest: &LogManifest,
+    aborted: &[AbortedTxn],
+) -> Option<usize> {
+    // The manifest has one checksum for all the entries that it covers, so a mismatch could be in any segment.
+    if !manifest.matches_aborted(aborted) {
+        return if segments.is_empty() { None } else { Some(0) };
+    }
+
+    let confirmed_count = segments.partition_point(|segment| segment.summary().end_offset <= manifest.offsets.end);
+    // Restoring the producers has already replayed the unsynced part of the active segment.
+    let are_closed_segments_confirmed = confirmed_count + 1 >= segments.len();
+    if manifest.is_empty() || are_closed_segments_confirmed { None } else { Some(confirmed_count) }
 }
 
 /// The producer state recovered from a partition's directory.
@@ -124,6 +136,19 @@ pub(super) struct RecoveredProducers {
     /// The offset of the snapshot, or -1 if there was none.
     pub(super) snapshot_at: Offset,
     /// Snapshot files that are corrupt or outside the log's offset range.
+    unusable_files: Vec<PathBuf>,
+}
+
+/// The producer state after all batches before `offset`.
+struct SavedProducers {
+    offset: Offset,
+    states: ProducerStates,
+}
+
+/// The result of a search through a log's producer snapshots.
+struct SnapshotSearch {
+    newest_valid: Option<SavedProducers>,
+    /// The files of the snapshots that were tried first, which are corrupt or outside the log's offset range.
     unusable_files: Vec<PathBuf>,
 }
 
@@ -150,53 +175,62 @@ fn find_producers_from(
     checkpoint: Option<SegmentCheckpoint>,
     notes: &mut Vec<String>,
 ) -> Result<RecoveredProducers, StorageError> {
-    let fs = file_cache.fs().as_ref();
-    let entries = fs.list(dir).map_err(StorageError::io("listing", dir))?;
-    let mut snapshots: Vec<Offset> =
-        entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
-    snapshots.sort_unstable();
+    let dir_entries = file_cache.fs().list(dir).map_err(StorageError::io("listing", dir))?;
+    let snapshot_offsets = dir_entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
+    let SnapshotSearch { newest_valid: snapshot, unusable_files } =
+        find_newest_snapshot(file_cache, dir, segments, log_end, snapshot_offsets, notes)?;
+    let snapshot_at = snapshot.as_ref().map_or(-1, |snapshot| snapshot.offset);
 
-    // Use the newest valid snapshot, and collect the files of any newer ones for removal.
-    let mut unusable_files = Vec::new();
-    let mut snapshot = None;
-    while snapshot.is_none()
-        && let Some(offset) = snapshots.pop()
-    {
-        // A snapshot from before the first segment cannot be brought up to date, because the batches in between are
-        // gone.
-        let is_outside_log = offset > log_end || segments.first().is_some_and(|first| offset < first.base_offset());
-        if !is_outside_log && let Some(mut states) = read_snapshot(file_cache, dir, offset, notes)? {
-            add_history(file_cache, dir, segments, offset, &mut states)?;
-            snapshot = Some((offset, states));
-        } else {
-            unusable_files.extend(producer_snapshot::files(dir, offset));
-        }
-    }
+    let checkpoint =
+        checkpoint.map(|checkpoint| SavedProducers { offset: checkpoint.end_offset, states: checkpoint.producers });
+    let SavedProducers { offset: replay_from, mut states } = checkpoint.or(snapshot).unwrap_or_else(|| {
+        let offset = match missing_snapshot {
+            MissingSnapshot::NoProducers => log_end,
+            MissingSnapshot::ReplayLog => 0,
+        };
+        SavedProducers { offset, states: ProducerStates::new() }
+    });
 
-    let snapshot_at = snapshot.as_ref().map_or(-1, |(offset, _)| *offset);
-    let checkpoint = checkpoint.map(|checkpoint| (checkpoint.end_offset, checkpoint.producers));
-    let (replay_from, mut states) = match checkpoint.or(snapshot) {
-        Some(saved) => saved,
-        None if missing_snapshot == MissingSnapshot::NoProducers => (log_end, ProducerStates::new()),
-        None => (0, ProducerStates::new()),
-    };
-
-    let has_index = entries.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
+    let has_txn_index = dir_entries.iter().any(|entry| entry.name.ends_with(TXN_INDEX));
     let indexed_aborted_txns =
-        if has_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
+        if has_txn_index { read_transaction_indexes(file_cache, dir, segments, notes)? } else { Vec::new() };
 
     // Trust the transaction indexes before `replay_from`. The replay rebuilds the later entries from their markers.
     let mut aborted_txns: Vec<AbortedTxn> =
         indexed_aborted_txns.iter().filter(|txn| txn.last_offset < replay_from).copied().collect();
-    let first = segments.partition_point(|segment| segment.base_offset() <= replay_from).saturating_sub(1);
-    for segment in segments.get(first..).unwrap_or(&[]) {
-        replay(segment, replay_from, log_end, &mut states, &mut aborted_txns)
-            .map_err(StorageError::io("reading", &segment.path()))?;
-    }
+    let first_index = segments.partition_point(|segment| segment.base_offset() <= replay_from).saturating_sub(1);
+    replay_segments(&segments[first_index..], replay_from..log_end, &mut states, &mut aborted_txns)?;
 
     let count_in_log = indexed_aborted_txns.partition_point(|txn| txn.last_offset < log_end);
     keep_indexed_if_damaged(segments, &indexed_aborted_txns[..count_in_log], &mut aborted_txns);
+
     Ok(RecoveredProducers { states, aborted_txns, indexed_aborted_txns, snapshot_at, unusable_files })
+}
+
+/// Loads the newest valid snapshot among those at `snapshot_offsets`, with its history.
+fn find_newest_snapshot(
+    file_cache: &FileCache,
+    dir: &Path,
+    segments: &[Arc<Segment>],
+    log_end: Offset,
+    mut snapshot_offsets: Vec<Offset>,
+    notes: &mut Vec<String>,
+) -> Result<SnapshotSearch, StorageError> {
+    snapshot_offsets.sort_unstable();
+
+    let mut unusable_files = Vec::new();
+    for offset in snapshot_offsets.into_iter().rev() {
+        // A snapshot from before the first segment cannot be brought up to date, because the batches in between are
+        // gone.
+        let is_before_log = segments.first().is_some_and(|first| offset < first.base_offset());
+        let is_in_log = !is_before_log && offset <= log_end;
+        if is_in_log && let Some(mut states) = read_snapshot(file_cache, dir, offset, notes)? {
+            add_history(file_cache, dir, segments, offset, &mut states)?;
+            return Ok(SnapshotSearch { newest_valid: Some(SavedProducers { offset, states }), unusable_files });
+        }
+        unusable_files.extend(producer_snapshot::files(dir, offset));
+    }
+    Ok(SnapshotSearch { newest_valid: None, unusable_files })
 }
 
 /// Reads the producer snapshot at `offset`. If it is corrupt, adds a note and returns `None`.
@@ -265,83 +299,106 @@ fn add_history(
     }
 
     let path = producer_history::path(dir, offset);
-    let bytes = read_file(file_cache.fs().as_ref(), &path, producer_history::MAX_LEN);
-    match bytes.map_err(StorageError::io("reading", &path))?.map(|bytes| producer_history::decode(&bytes)) {
-        Some(Ok(history)) => states.add_history(history),
+    let bytes = read_file(file_cache.fs().as_ref(), &path, producer_history::MAX_LEN)
+        .map_err(StorageError::io("reading", &path))?;
+    let history = bytes.and_then(|bytes| producer_history::decode(&bytes).ok());
+
+    if let Some(history) = history {
+        states.add_history(history);
+    } else if states.may_lack_history() {
         // The snapshot was written by Kafka or an earlier release, or a power loss corrupted its history file.
-        _ if states.may_lack_history() => states.add_history(rebuild_from_tail(segments, offset)?),
-        _ => {}
+        states.add_history(rebuild_from_tail(segments, offset)?);
     }
     Ok(())
 }
 
-/// Rebuilds producer state from the last [`READ_BACK`] bytes before offset `end`.
+/// Rebuilds producer state from the last [`HISTORY_REPLAY_BYTES`] bytes before offset `end`.
 fn rebuild_from_tail(segments: &[Arc<Segment>], end: Offset) -> Result<ProducerStates, StorageError> {
     let earlier_segments = &segments[..segments.partition_point(|segment| segment.base_offset() < end)];
-    let mut first = earlier_segments.len();
-    let mut from = end;
-    let mut remaining_bytes = READ_BACK;
-    while first > 0 && remaining_bytes > 0 {
-        first -= 1;
-        let base = earlier_segments[first].base_offset();
-        let size = earlier_segments[first].size();
-        // The records of a segment are assumed to have similar sizes.
-        let records = i128::from(from - base) * i128::from(remaining_bytes.min(size)) / i128::from(size.max(1));
-        from = if size <= remaining_bytes { base } else { from - Offset::try_from(records).unwrap_or(0) };
+
+    // Walk backward through the segments until the byte budget is spent.
+    let mut first_index = earlier_segments.len();
+    let mut replay_from = end;
+    let mut remaining_bytes = HISTORY_REPLAY_BYTES;
+    while first_index > 0 && remaining_bytes > 0 {
+        first_index -= 1;
+        let base_offset = earlier_segments[first_index].base_offset();
+        let size = earlier_segments[first_index].size();
+
+        if size <= remaining_bytes {
+            replay_from = base_offset;
+        } else {
+            // Only the segment's tail fits. Estimate where it starts by assuming that records have similar sizes.
+            let tail_records = i128::from(replay_from - base_offset) * i128::from(remaining_bytes) / i128::from(size);
+            replay_from -= Offset::try_from(tail_records).unwrap_or(0);
+        }
         remaining_bytes = remaining_bytes.saturating_sub(size);
     }
 
     let mut states = ProducerStates::new();
-    for segment in &earlier_segments[first..] {
-        replay(segment, from, end, &mut states, &mut Vec::new())
-            .map_err(StorageError::io("reading", &segment.path()))?;
-    }
+    replay_segments(&earlier_segments[first_index..], replay_from..end, &mut states, &mut Vec::new())?;
     Ok(states)
 }
 
-/// Applies a segment's batches to the producer state, starting at offset `from`.
-fn replay(
-    segment: &Segment,
-    from: Offset,
-    log_end: Offset,
+/// Applies the batches within `offsets` to `states`, and appends the transactions that they abort to `aborted`.
+fn replay_segments(
+    segments: &[Arc<Segment>],
+    offsets: Range<Offset>,
     states: &mut ProducerStates,
     aborted: &mut Vec<AbortedTxn>,
-) -> io::Result<()> {
-    if from >= log_end {
+) -> Result<(), StorageError> {
+    if offsets.is_empty() {
         return Ok(());
     }
 
+    for segment in segments {
+        replay_segment(segment, &offsets, states, aborted).map_err(StorageError::io("reading", &segment.path()))?;
+    }
+    Ok(())
+}
+
+fn replay_segment(
+    segment: &Segment,
+    offsets: &Range<Offset>,
+    states: &mut ProducerStates,
+    aborted: &mut Vec<AbortedTxn>,
+) -> io::Result<()> {
     // Append times are not stored in the log, so the file's modification time serves as an upper bound.
-    let modified = segment.modified()?.unwrap_or(-1);
-    segment.visit_intact(from, |batch| {
+    let append_time = segment.modified()?.unwrap_or(-1);
+
+    segment.visit_intact(offsets.start, |batch| {
         // Segments before the recovery point have not been validated, so ignore batches outside the expected offset
         // range.
-        let is_in_range = from <= batch.base_offset() && batch.last_offset() < log_end;
-        let producer = if is_in_range { producer_batch(batch, batch.base_offset()) } else { None };
-        let marker =
-            if producer.is_some() && batch.is_control() { EndTxnMarker::read(batch).ok().flatten() } else { None };
-
-        match (producer, marker) {
-            (Some(producer), Some(marker)) => {
-                let completed_txn = states.end_txn(
-                    producer.producer_id,
-                    producer.epoch,
-                    marker.coordinator_epoch,
-                    producer.last_offset,
-                    producer.timestamp,
-                    !marker.committed,
-                );
-                if let Some(aborted_txn) = completed_txn.filter(|txn| txn.is_aborted) {
-                    let last_stable_offset = states.first_open_txn().unwrap_or(producer.last_offset + 1);
-                    aborted.push(AbortedTxn::new(aborted_txn, last_stable_offset));
-                }
-            }
-            (Some(producer), None) if !batch.is_control() => {
-                states.update(&producer);
-                states.note_append_time(&producer, modified);
-            }
-            _ => {}
+        let is_before_end = batch.last_offset() < offsets.end;
+        if is_before_end && batch.base_offset() >= offsets.start {
+            replay_batch(batch, append_time, states, aborted);
         }
-        batch.last_offset() < log_end
+        is_before_end
     })
+}
+
+fn replay_batch(batch: &Batch<'_>, append_time: Timestamp, states: &mut ProducerStates, aborted: &mut Vec<AbortedTxn>) {
+    let Some(producer) = producer_batch(batch, batch.base_offset()) else { return };
+
+    if !batch.is_control() {
+        states.update(&producer);
+        states.note_append_time(&producer, append_time);
+        return;
+    }
+
+    let Ok(Some(marker)) = EndTxnMarker::read(batch) else { return };
+    let completed_txn = states.end_txn(
+        producer.producer_id,
+        producer.epoch,
+        marker.coordinator_epoch,
+        producer.last_offset,
+        producer.timestamp,
+        !marker.committed,
+    );
+
+    if let Some(aborted_txn) = completed_txn.filter(|txn| txn.is_aborted) {
+        // This must follow `end_txn`, so that the aborted transaction does not hold back the last stable offset.
+        let last_stable_offset = states.first_open_txn().unwrap_or(producer.last_offset + 1);
+        aborted.push(AbortedTxn::new(aborted_txn, last_stable_offset));
+    }
 }

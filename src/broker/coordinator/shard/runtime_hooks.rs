@@ -94,7 +94,7 @@ impl Coordinator for GroupCoordinatorShard {
         }
 
         self.on_shares_loaded(&mut step, now);
-        self.restart_streams(now);
+        self.restart_streams_session_timers(now);
         step
     }
 

@@ -32,6 +32,14 @@ pub(crate) struct PendingStreamsGroupChange {
     member_id: Option<String>,
 }
 
+/// The streams group that a heartbeat applies to.
+struct HeartbeatTarget {
+    /// A copy of the existing group, or a new one.
+    group: StreamsGroup,
+    /// The tombstones of an empty group of another type that the new group replaces. Its offsets are kept.
+    tombstones: Vec<GroupRecord>,
+}
+
 impl GroupCoordinatorShard {
     /// Returns a streams group.
     pub fn streams_group(&self, group_id: &str) -> Option<&StreamsGroup> {
@@ -50,9 +58,8 @@ impl GroupCoordinatorShard {
         now: Timestamp,
     ) -> GroupCoordinatorResult {
         let mut step = GroupCoordinatorResult::default();
-        let group_id = &request.group_id;
-        let (group, tombstones) = match self.find_or_create_streams_group(request) {
-            Ok(joined) => joined,
+        let HeartbeatTarget { group, tombstones } = match self.find_or_create_streams_group(request) {
+            Ok(target) => target,
             Err(error) => {
                 step.reply(token, StreamsHeartbeatResult(Err(error)));
                 return step;
@@ -60,9 +67,12 @@ impl GroupCoordinatorShard {
         };
 
         let topologies = group.topology.as_deref().into_iter().chain(&request.topology);
-        let sizes = look_up_topics(image, topologies.flat_map(topology::topics));
+        let topics = look_up_topics(image, topologies.flat_map(topology::topics));
+
+        // A rejected heartbeat leaves the group as it was, because only the copy in `change` is modified.
         let mut change = StreamsGroupChange::new(&group);
-        let result = heartbeat::heartbeat(&mut change, request, &sizes, self.streams_config(group_id), now);
+        let config = self.streams_config(&request.group_id);
+        let result = heartbeat::heartbeat(&mut change, request, &topics, config, now);
         if result.is_err() {
             step.reply(token, StreamsHeartbeatResult(result));
             return step;
@@ -78,22 +88,20 @@ impl GroupCoordinatorShard {
         self.streams_configs.get(group_id).unwrap_or(&self.config.streams)
     }
 
-    /// Finds or creates the streams group for a heartbeat. If it replaces an empty group of another type, also returns
-    /// that group's tombstones. The offsets are kept.
-    fn find_or_create_streams_group(
-        &self,
-        request: &StreamsHeartbeat,
-    ) -> Result<(StreamsGroup, Vec<GroupRecord>), HeartbeatError> {
+    /// Finds the streams group for a heartbeat. Only a joining member may create it.
+    fn find_or_create_streams_group(&self, request: &StreamsHeartbeat) -> Result<HeartbeatTarget, HeartbeatError> {
         let group_id = &request.group_id;
-        let missing = |reason: String| Err(HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
+        let is_joining = request.epoch == 0;
+        let not_found = |reason: String| Err(HeartbeatError::new(ErrorCode::GROUP_ID_NOT_FOUND, reason));
+
         match self.groups.get(group_id) {
-            Some(Group::Streams(group)) => Ok((group.clone(), Vec::new())),
-            Some(group) if request.epoch != 0 || !group.kind().is_empty() => {
-                missing(format!("Group {group_id} is not a streams group."))
+            Some(Group::Streams(group)) => Ok(HeartbeatTarget { group: group.clone(), tombstones: Vec::new() }),
+            Some(other) if is_joining && other.kind().is_empty() => {
+                Ok(HeartbeatTarget { group: StreamsGroup::new(group_id), tombstones: other.kind().tombstones() })
             }
-            Some(group) => Ok((StreamsGroup::new(group_id), group.kind().tombstones())),
-            None if request.epoch != 0 => missing(format!("Streams group {group_id} not found.")),
-            None => Ok((StreamsGroup::new(group_id), Vec::new())),
+            Some(_) => not_found(format!("Group {group_id} is not a streams group.")),
+            None if is_joining => Ok(HeartbeatTarget { group: StreamsGroup::new(group_id), tombstones: Vec::new() }),
+            None => not_found(format!("Streams group {group_id} not found.")),
         }
     }
 
@@ -114,12 +122,14 @@ impl GroupCoordinatorShard {
                 change.remove(member_id, now);
             }
             CoordinatorTimerKey::Revocation { member_id, epoch, .. } => {
-                let member = group.members.get(member_id).map(|member| &member.current);
-                let is_late = member
-                    .is_some_and(|current| current.epoch == *epoch && current.state == StreamsMemberState::Unrevoked);
-                if !is_late {
+                // The timer is not canceled when the member revokes its tasks in time, so it may be stale.
+                let is_still_revoking = group.members.get(member_id).is_some_and(|member| {
+                    member.current.epoch == *epoch && member.current.state == StreamsMemberState::Unrevoked
+                });
+                if !is_still_revoking {
                     return;
                 }
+
                 tracing::info!(group = group_id, member = member_id, "removing a member that kept revoked tasks");
                 change.remove(member_id, now);
             }
@@ -147,7 +157,7 @@ impl GroupCoordinatorShard {
     ) {
         let StreamsGroupChange { group, records } = change;
         let group_id = group.group_id.clone();
-        let has_pending_write = group.soft_state.changed_by.is_some_and(|change| self.writes.is_pending(change));
+        let has_pending_write = group.soft_state.changed_by.is_some_and(|write_id| self.writes.is_pending(write_id));
         let changed = PendingStreamsGroupChange { group, member_id };
 
         if !records.is_empty() {
@@ -155,9 +165,11 @@ impl GroupCoordinatorShard {
                 records.into_iter().map(|record| GroupRecord::Streams { group_id: group_id.clone(), record });
             let records: Vec<GroupRecord> = tombstones.into_iter().chain(group_records).collect();
             let action = GroupPostWriteActions::StreamsGroupChanged { reply, changed: Box::new(changed) };
-            return self.writes.begin_write(step, records, action);
+            self.writes.begin_write(step, records, action);
+            return;
         }
 
+        // Without records, at most the group's soft state has changed, so the copy can be installed immediately.
         self.install_streams_group(changed, None, now);
         if has_pending_write && reply.is_some() {
             // The reply depends on an earlier change that is not replicated yet, so wait for that write.
@@ -168,66 +180,81 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Replaces a group with its updated copy. `unreplicated` is the change's write, if it is still waiting for
+    /// Replaces a group with its updated copy. `unreplicated_write` is the change's write, if it is still waiting for
     /// replication.
     pub(super) fn install_streams_group(
         &mut self,
         changed: PendingStreamsGroupChange,
-        unreplicated: Option<CoordinatorWriteId>,
+        unreplicated_write: Option<CoordinatorWriteId>,
         now: Timestamp,
     ) {
         let PendingStreamsGroupChange { mut group, member_id } = changed;
         let group_id = group.group_id.clone();
-        group.soft_state.changed_by = unreplicated.or(group.soft_state.changed_by);
+        group.soft_state.changed_by = unreplicated_write.or(group.soft_state.changed_by);
 
         // The new group may replace an empty group of another type, whose timers must not fire.
         if self.streams_group(&group_id).is_none() {
             self.timers.cancel_group(&group_id);
         }
-        self.set_streams_timers(&group, member_id.as_deref(), now);
+
+        // Update the timers first, because the revocation timer compares the new group with the one it replaces.
+        if let Some(member_id) = &member_id {
+            self.update_streams_session_timer(&group, member_id, now);
+            self.update_streams_revocation_timer(&group, member_id, now);
+        }
+        self.update_streams_assignment_timer(&group, now);
+
         self.groups.insert(group_id, Group::Streams(group));
     }
 
-    /// Updates the timers of a changed group. `member` is the member that just sent a heartbeat.
-    fn set_streams_timers(&mut self, group: &StreamsGroup, member: Option<&str>, now: Timestamp) {
-        let group_id = group.group_id.clone();
-        let times = &self.streams_config(&group_id).timeouts;
-        let session_ms = times.session_ms;
-        let interval_ms = times.assignment_ms;
+    /// Restarts the session timer of a member that just sent a heartbeat, or cancels it if the member has left.
+    fn update_streams_session_timer(&mut self, group: &StreamsGroup, member_id: &str, now: Timestamp) {
+        let key = CoordinatorTimerKey::Session { group_id: group.group_id.clone(), member_id: member_id.to_owned() };
+        let session_ms = self.streams_config(&group.group_id).timeouts.session_ms;
 
-        if let Some(id) = member {
-            let previous =
-                self.streams_group(&group_id).and_then(|group| group.members.get(id)).map(|old| &old.current);
-            let new = group.members.get(id);
-            // Restart the revocation timeout whenever the member's assignment changes and it still has tasks to revoke.
-            let revoking =
-                new.filter(|new| new.current.state == StreamsMemberState::Unrevoked && previous != Some(&new.current));
-            let revoking = revoking.map(|new| (new.current.epoch, new.metadata.rebalance_timeout_ms));
+        match group.members.get(member_id).map(|member| member.current.epoch) {
+            None => self.timers.cancel(&key),
+            // The session timer keeps running from the last regular heartbeat.
+            Some(STATIC_MEMBER_LEAVE_EPOCH) => {}
+            Some(_) => self.timers.set(key, now.saturating_add(session_ms)),
+        }
+    }
 
-            let key = CoordinatorTimerKey::Session { group_id: group_id.clone(), member_id: id.to_owned() };
-            match new.map(|new| new.current.epoch) {
-                None => self.timers.cancel(&key),
-                // The session timer keeps running from the last regular heartbeat.
-                Some(STATIC_MEMBER_LEAVE_EPOCH) => {}
-                Some(_) => self.timers.set(key, now.saturating_add(session_ms)),
-            }
-
-            if let Some((epoch, timeout_ms)) = revoking {
-                let key =
-                    CoordinatorTimerKey::Revocation { group_id: group_id.clone(), member_id: id.to_owned(), epoch };
-                self.timers.set(key, now.saturating_add(i64::from(timeout_ms.max(0))));
-            }
+    /// Restarts a member's revocation timer if its assignment has changed and it has tasks to revoke.
+    fn update_streams_revocation_timer(&mut self, group: &StreamsGroup, member_id: &str, now: Timestamp) {
+        let Some(member) = group.members.get(member_id) else { return };
+        if member.current.state != StreamsMemberState::Unrevoked {
+            return;
         }
 
-        let key = CoordinatorTimerKey::Assignment { group_id };
+        // If every heartbeat restarted the timer, a member could keep its revoked tasks forever.
+        let previous_member = self.streams_group(&group.group_id).and_then(|previous| previous.members.get(member_id));
+        if previous_member.is_some_and(|previous| previous.current == member.current) {
+            return;
+        }
+
+        let key = CoordinatorTimerKey::Revocation {
+            group_id: group.group_id.clone(),
+            member_id: member_id.to_owned(),
+            epoch: member.current.epoch,
+        };
+        let timeout_ms = i64::from(member.metadata.rebalance_timeout_ms.max(0));
+        self.timers.set(key, now.saturating_add(timeout_ms));
+    }
+
+    /// Schedules the group's next target assignment, or cancels the timer if none is due.
+    fn update_streams_assignment_timer(&mut self, group: &StreamsGroup, now: Timestamp) {
+        let key = CoordinatorTimerKey::Assignment { group_id: group.group_id.clone() };
+        let interval_ms = self.streams_config(&group.group_id).timeouts.assignment_ms;
+
         match group.assignment_due_at(interval_ms) {
-            Some(due) => self.timers.set(key, due.max(now)),
+            Some(due_at) => self.timers.set(key, due_at.max(now)),
             None => self.timers.cancel(&key),
         }
     }
 
     /// Restarts the session timers of all streams group members, after the shard is loaded.
-    pub(super) fn restart_streams(&mut self, now: Timestamp) {
+    pub(super) fn restart_streams_session_timers(&mut self, now: Timestamp) {
         for group in self.groups.values() {
             let Group::Streams(group) = group else { continue };
             let expires_at = now.saturating_add(self.streams_config(&group.group_id).timeouts.session_ms);
@@ -246,9 +273,10 @@ impl GroupCoordinatorShard {
             if *record == StreamsGroupRecord::Topology(None) {
                 self.groups.remove(group_id);
                 self.timers.cancel_group(group_id);
-                return;
+            } else {
+                group.apply(record);
             }
-            return group.apply(record);
+            return;
         }
 
         if !record.is_tombstone() {
