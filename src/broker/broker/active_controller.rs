@@ -305,14 +305,14 @@ impl ActiveController {
             let mut sessions = self.sessions.lock();
             sessions.reset(timeouts, now);
             // The previous active controller has already been silent for a while, so its session expires sooner.
-            if let Some((id, silent)) = predecessor {
-                sessions.silent_for(id, silent);
+            if let Some(predecessor) = predecessor {
+                sessions.silent_for(predecessor.id, predecessor.silence);
             }
         }
 
         // Some brokers may have died together with the previous controller.
         for id in live {
-            self.probe_soon(id, predecessor.is_some_and(|(predecessor, _)| predecessor == id));
+            self.probe_soon(id, predecessor.is_some_and(|predecessor| predecessor.id == id));
         }
 
         loop {

@@ -29,10 +29,16 @@ const IN_USE_WINDOW: Duration = Duration::from_secs(10);
 /// Below this much disk space, reads return copies instead of mapped slices, which would keep an evicted file on disk.
 const SMALL_DISK: u64 = 1 << 30;
 
-/// Returns the directory and the suffix of a file name.
-fn dir_and_suffix(name: &str) -> (&str, &str) {
+/// The files of one directory that have the same suffix.
+#[derive(PartialEq, Eq, Hash)]
+struct FileGroup<'a> {
+    dir: &'a str,
+    suffix: &'a str,
+}
+
+fn file_group(name: &str) -> FileGroup<'_> {
     let (dir, file) = name.rsplit_once('/').unwrap_or(("", name));
-    (dir, file.split_once('.').map_or("", |(_, suffix)| suffix))
+    FileGroup { dir, suffix: file.split_once('.').map_or("", |(_, suffix)| suffix) }
 }
 
 impl ObjectStoreFsState {
@@ -59,8 +65,8 @@ impl ObjectStoreFsState {
         let mut budget = MAX_PREFETCH_BYTES.min(self.cache_bytes.min(self.disk_limit()) / 4);
         let files = self.files.lock();
         let later = files.names.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
-        let in_same_dir = later.take_while(|(other, _)| dir_and_suffix(other).0 == dir_and_suffix(name).0);
-        let similar_files = in_same_dir.filter(|(other, _)| dir_and_suffix(other) == dir_and_suffix(name));
+        let in_same_dir = later.take_while(|(other, _)| file_group(other).dir == file_group(name).dir);
+        let similar_files = in_same_dir.filter(|(other, _)| file_group(other) == file_group(name));
 
         for (other, entry) in similar_files.take(MAX_PREFETCH_FILES) {
             let DataDirEntry::File(inode) = entry else { continue };
@@ -110,11 +116,11 @@ impl ObjectStoreFsState {
         // Files in active use may exceed the configured cache size, so that they are not downloaded repeatedly. They
         // are evicted only to stay within the disk limit.
         let recent_since = self.clock.monotonic().saturating_sub(IN_USE_WINDOW).as_micros() as u64;
-        let mut busy_counts: HashMap<(&str, &str), usize> = HashMap::new();
+        let mut busy_counts: HashMap<FileGroup<'_>, usize> = HashMap::new();
         let mut idle = Vec::new();
         let mut busy = Vec::new();
         for (used_at, name, inode) in cached.iter().rev() {
-            let count = busy_counts.entry(dir_and_suffix(name)).or_default();
+            let count = busy_counts.entry(file_group(name)).or_default();
             if *used_at >= recent_since && inode.was_used.load(Relaxed) && *count < MAX_FILES_IN_USE {
                 *count += 1;
                 busy.push((inode, *used_at));

@@ -390,6 +390,12 @@ impl File for BucketFile {
     }
 }
 
+/// A position in the map of a file's local copy.
+struct LocalMapPosition {
+    map: Arc<dyn MappedFile>,
+    position: u64,
+}
+
 #[derive(Debug)]
 struct BucketMappedFile {
     handle: OpenFileHandle,
@@ -398,11 +404,13 @@ struct BucketMappedFile {
 
 impl BucketMappedFile {
     /// Returns the map of a local copy that includes `position`, and the corresponding position in that map.
-    fn local(&self, position: u64) -> io::Result<(Arc<dyn MappedFile>, u64)> {
+    fn map_local_copy(&self, position: u64) -> io::Result<LocalMapPosition> {
         let OpenFileHandle { shared, inode, name } = &self.handle;
         // An empty slice at the end of the file still needs a non-empty map.
         let from = position.min(self.len.saturating_sub(1));
-        shared.with_local_copy(inode, name, from, |copy| Ok((copy.map(self.len)?.clone(), position - copy.start)))
+        shared.with_local_copy(inode, name, from, |copy| {
+            Ok(LocalMapPosition { map: copy.map(self.len)?.clone(), position: position - copy.start })
+        })
     }
 }
 
@@ -414,7 +422,7 @@ impl MappedFile for BucketMappedFile {
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        let (map, position) = self.local(start)?;
+        let LocalMapPosition { map, position } = self.map_local_copy(start)?;
         let bytes = unsafe { map.slice(position, len) }?;
         let is_disk_small = self.handle.shared.cache.is_disk_small.load(Relaxed);
         Ok(if is_disk_small { Bytes::copy_from_slice(&bytes) } else { bytes })
@@ -422,7 +430,7 @@ impl MappedFile for BucketMappedFile {
 
     // SAFETY: the caller upholds the contract of `MappedFile::slice` for the same bytes.
     unsafe fn sparse_slice(&self, start: u64, len: usize) -> io::Result<Bytes> {
-        let (map, position) = self.local(start)?;
+        let LocalMapPosition { map, position } = self.map_local_copy(start)?;
         unsafe { map.sparse_slice(position, len) }
     }
 

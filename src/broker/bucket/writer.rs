@@ -142,7 +142,7 @@ impl JournalWriter {
             return format::encode(name, is_last, changes);
         }
         let mut whole = self.manifest.lock().clone();
-        whole.apply(changes, true);
+        whole.apply(changes, name.is_checkpoint);
         format::encode(name, is_last, &whole.as_changes())
     }
 }

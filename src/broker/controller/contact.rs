@@ -12,7 +12,16 @@ use std::time::Duration;
 use strandline_common::ids::NodeId;
 
 use super::types::{LogId, QuorumNode};
-use super::{Controller, ControllerCore};
+use super::{Controller, ControllerCore, LeaderContact};
+
+/// This node's contact with one voter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VoterContact {
+    /// The voter's ID.
+    pub id: NodeId,
+    /// How long this node's requests have gone unanswered, or `None` if it does not send the voter requests.
+    pub silence: Option<Duration>,
+}
 
 /// A snapshot of this node's contact with the quorum and the freshness of its metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,9 +32,8 @@ pub struct QuorumContactTracker {
     pub metadata_age: Duration,
     /// The number of entries known to be committed but not yet applied.
     pub lag: u64,
-    /// For each voter, how long this node's requests have gone unanswered, or `None` if this node does not send it
-    /// requests.
-    pub voters: Vec<(NodeId, Option<Duration>)>,
+    /// The contact with each voter.
+    pub voters: Vec<VoterContact>,
 }
 
 #[derive(Debug)]
@@ -89,7 +97,7 @@ impl ControllerCore {
         self.leader_contact.lock().record_request(committed, applied, now);
 
         self.peers.forget_silences();
-        *self.last_leader_contact.lock() = Some((id, now));
+        *self.last_leader_contact.lock() = Some(LeaderContact { id, received_at: now });
         self.record_contact();
     }
 
@@ -143,7 +151,7 @@ impl Controller {
             age: now.saturating_sub(leader_contact_state.last_contact_at.max(majority_responded_at)),
             metadata_age: now.saturating_sub(leader_contact_state.complete_at.max(majority_responded_at)),
             lag: leader_contact_state.committed_index.saturating_sub(applied),
-            voters: ids.into_iter().map(|id| (id, core.peers.silence_of(id))).collect(),
+            voters: ids.into_iter().map(|id| VoterContact { id, silence: core.peers.silence_of(id) }).collect(),
         }
     }
 }

@@ -223,9 +223,15 @@ pub(super) fn bootstrap_header(now: Timestamp) -> Result<Bytes, ControllerError>
     encode(&SnapshotHeaderRecord { last_contained_log_timestamp: now, ..Default::default() })
 }
 
+/// The log IDs in a snapshot's header.
+pub(super) struct SnapshotLogIds {
+    pub(super) last_entry: LogId,
+    pub(super) membership_entry: Option<LogId>,
+}
+
 /// Returns the log IDs of a snapshot's last entry and membership entry, or `None` if the header lacks Strandline's
 /// tagged field.
-pub(super) fn read_snapshot_header(value: &[u8]) -> Result<Option<(LogId, Option<LogId>)>, ControllerError> {
+pub(super) fn read_snapshot_header(value: &[u8]) -> Result<Option<SnapshotLogIds>, ControllerError> {
     let header: SnapshotHeaderRecord = decode(value, 0)?;
     let Some(position) = header.position else { return Ok(None) };
     let id = |term: LeaderEpoch, index: i64| u64::try_from(index).ok().map(|index| log_id(term, index));
@@ -234,7 +240,10 @@ pub(super) fn read_snapshot_header(value: &[u8]) -> Result<Option<(LogId, Option
         offset: 0,
         problem: format!("the last entry of a snapshot has index {}: it must be at least 0", position.index),
     })?;
-    Ok(Some((last, id(position.membership_term, position.membership_index))))
+    Ok(Some(SnapshotLogIds {
+        last_entry: last,
+        membership_entry: id(position.membership_term, position.membership_index),
+    }))
 }
 
 fn index(index: u64) -> i64 {

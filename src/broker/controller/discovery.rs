@@ -16,6 +16,7 @@ use strandline_protocol::messages::quorum_hello::QuorumHelloResponse;
 use super::ControllerCore;
 use super::joining::{HELLO_TIMEOUT, bootstrap_node};
 use super::network::HelloIntent;
+use super::transport::QuorumRoute;
 use super::types::QuorumNode;
 
 /// The retry backoff is a quarter of the time spent searching so far, clamped to these limits.
@@ -39,7 +40,7 @@ impl ControllerCore {
         controllers.extend(self.other_voters());
 
         let mut seen = HashSet::new();
-        controllers.retain(|node| !node.host.is_empty() && seen.insert(route(node)));
+        controllers.retain(|node| !node.host.is_empty() && seen.insert(QuorumRoute::to(node)));
         controllers
     }
 
@@ -53,7 +54,7 @@ impl ControllerCore {
 
         loop {
             for node in discovered.drain(..) {
-                if Some(node.id) != excluded && contacted.insert(route(&node)) {
+                if Some(node.id) != excluded && contacted.insert(QuorumRoute::to(&node)) {
                     requests.push(self.hello_after(Duration::ZERO, node));
                 }
             }
@@ -98,10 +99,6 @@ impl ControllerCore {
         };
         (to, result)
     }
-}
-
-fn route(node: &QuorumNode) -> (NodeId, String, u16) {
-    (node.id, node.host.clone(), node.port)
 }
 
 /// Returns the leader reported in `response`, if any.

@@ -24,6 +24,7 @@ use openraft::ServerState;
 use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_metadata::{ApiError, MetadataImage};
 
+use super::network::VoterReply;
 use super::types::{QuorumNode, Vote, epoch};
 use super::{ControllerCore, election};
 
@@ -150,7 +151,11 @@ impl ControllerCore {
         for voter in self.other_voters() {
             let core = self.clone();
             self.spawn_request(async move {
-                let Some((state, _)) = core.peers.request_vote(&voter, &election::pre_vote()).await else { return };
+                let Some(VoterReply { response: state, .. }) =
+                    core.peers.request_vote(&voter, &election::pre_vote()).await
+                else {
+                    return;
+                };
                 core.peers.probe_response_times.lock().insert(voter.id, core.clock.monotonic());
 
                 // A successor may be unable to connect to this node, so resume sending requests to discover it.

@@ -108,7 +108,7 @@ use storage::SharedMetadataLog;
 use types::{MetadataProposal, Raft, RaftApplyOutcome};
 
 pub use bootstrap::{format_dir, has_lost_metadata, metadata_dir, read_metadata, write_metadata};
-pub use contact::QuorumContactTracker;
+pub use contact::{QuorumContactTracker, VoterContact};
 pub use error::ControllerError;
 pub use leadership::QuorumLeadership;
 pub use membership::{QuorumReplicaStatus, QuorumStatus};
@@ -122,6 +122,32 @@ pub use verify::verify_metadata;
 #[derive(Debug)]
 pub struct Controller {
     core: Arc<ControllerCore>,
+}
+
+/// A request from a remote leader.
+#[derive(Debug, Clone, Copy)]
+struct LeaderContact {
+    id: NodeId,
+    /// On the monotonic clock.
+    received_at: Duration,
+}
+
+/// The last remote leader to contact this node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Predecessor {
+    /// The leader's ID.
+    pub id: NodeId,
+    /// The time since that contact.
+    pub silence: Duration,
+}
+
+/// What determines the directory names of a topic's partitions.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TopicLayout {
+    /// The topic's name.
+    pub name: String,
+    /// The number of partitions.
+    pub partition_count: usize,
 }
 
 /// The state that the controller's tasks share.
@@ -150,8 +176,8 @@ struct ControllerCore {
     contact_signal: Notify,
     /// The time of the last such request.
     last_contact: Mutex<Duration>,
-    /// The last remote leader to send this node a request, and when.
-    last_leader_contact: Mutex<Option<(NodeId, Duration)>>,
+    /// The last request from a remote leader.
+    last_leader_contact: Mutex<Option<LeaderContact>>,
     /// How current this node's view of the quorum is.
     leader_contact: Mutex<LeaderContactState>,
     reachability: Mutex<LeaderReachability>,
@@ -367,11 +393,14 @@ impl Controller {
         self.core.leadership.subscribe()
     }
 
-    /// Returns the last remote leader to contact this node since the previous call, and the time since that contact. If
-    /// this node is now the leader, that node is its predecessor.
-    pub fn take_predecessor(&self) -> Option<(NodeId, Duration)> {
+    /// Returns the last remote leader to contact this node since the previous call. If this node is the leader, that
+    /// node is its predecessor.
+    pub fn take_predecessor(&self) -> Option<Predecessor> {
         let last = self.core.last_leader_contact.lock().take();
-        last.map(|(id, received_at)| (id, self.core.clock.monotonic().saturating_sub(received_at)))
+        last.map(|LeaderContact { id, received_at }| Predecessor {
+            id,
+            silence: self.core.clock.monotonic().saturating_sub(received_at),
+        })
     }
 
     /// Returns whether this node has applied the topic's deletion since startup.
@@ -380,9 +409,12 @@ impl Controller {
     }
 
     /// Returns the name and partition count of a topic that exists, or that [`Controller::has_deleted`].
-    pub fn topic_layout(&self, topic_id: Uuid) -> Option<(String, usize)> {
-        let current =
-            self.read(|image| image.topic_by_id(topic_id).map(|topic| (topic.name.clone(), topic.partitions.len())));
+    pub fn topic_layout(&self, topic_id: Uuid) -> Option<TopicLayout> {
+        let current = self.read(|image| {
+            image
+                .topic_by_id(topic_id)
+                .map(|topic| TopicLayout { name: topic.name.clone(), partition_count: topic.partitions.len() })
+        });
         current.or_else(|| self.core.state.deleted_topics.lock().get(&topic_id).cloned())
     }
 

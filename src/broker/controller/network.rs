@@ -86,6 +86,12 @@ pub trait QuorumNetwork: Send + Sync + fmt::Debug + 'static {
     }
 }
 
+/// A voter's reply to a vote or pre-vote request.
+pub(super) struct VoterReply {
+    pub(super) response: VoteResponse<NodeId>,
+    pub(super) has_leader: bool,
+}
+
 /// The client side of the quorum protocol, with per-peer addresses and contact state.
 #[derive(Debug)]
 pub(super) struct QuorumPeers {
@@ -196,13 +202,9 @@ impl QuorumPeers {
         has_granted.then_some(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id })
     }
 
-    /// Sends one vote or pre-vote request, without retrying. Returns the response and whether the voter has a leader,
-    /// or `None` if the request fails or either node abstains.
-    pub(super) async fn request_vote(
-        &self,
-        to: &QuorumNode,
-        request: &VoteRequest<NodeId>,
-    ) -> Option<(VoteResponse<NodeId>, bool)> {
+    /// Sends one vote or pre-vote request, without retrying. Returns `None` if the request fails or either node
+    /// abstains.
+    pub(super) async fn request_vote(&self, to: &QuorumNode, request: &VoteRequest<NodeId>) -> Option<VoterReply> {
         let to = self.with_current_address(to);
         let message = self.vote_request(&to, request);
         let response = self.send_request(&to, self.network.vote(&to, message)).await.ok()?;
@@ -213,7 +215,7 @@ impl QuorumPeers {
         if response.abstains || self.staleness.policy() == VoteGrantPolicy::Abstain {
             return None;
         }
-        Some((wire::read_vote_response(&response).ok()?, response.has_leader))
+        Some(VoterReply { response: wire::read_vote_response(&response).ok()?, has_leader: response.has_leader })
     }
 
     /// Sends a pre-vote to exchange generations with a voter, and returns the voter's state.

@@ -195,8 +195,8 @@ pub(super) fn decode(bytes: &[u8]) -> Result<SnapshotContent, ControllerError> {
     }
 
     let position = match (header, voters) {
-        (Some((last, membership_log_id)), Some(voters)) => {
-            Some((last, StoredMembership::new(membership_log_id, voters)))
+        (Some(log_ids), Some(voters)) => {
+            Some((log_ids.last_entry, StoredMembership::new(log_ids.membership_entry, voters)))
         }
         _ => None,
     };

@@ -15,6 +15,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_metadata::{MetadataImage, MetadataRecord};
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::TopicLayout;
 use super::error::ControllerError;
 use super::journal::{LatestSnapshot, MetadataLog, RestoredMetadataState};
 use super::snapshot::{self, SnapshotId};
@@ -50,8 +51,8 @@ pub(super) struct AppliedMetadataState {
     pub(super) last_applied: watch::Sender<Option<LogId>>,
     /// Notified when a snapshot is due.
     pub(super) snapshot_due: Notify,
-    /// The name and partition count of the first [`MAX_DELETED`] topics deleted since startup, by topic ID.
-    pub(super) deleted_topics: Mutex<HashMap<Uuid, (String, usize)>>,
+    /// The layout of the first [`MAX_DELETED`] topics deleted since startup, by topic ID.
+    pub(super) deleted_topics: Mutex<HashMap<Uuid, TopicLayout>>,
 }
 
 #[derive(Debug, Clone)]
@@ -136,7 +137,10 @@ impl AppliedMetadataState {
             {
                 let mut deleted = self.deleted_topics.lock();
                 if deleted.len() < MAX_DELETED {
-                    deleted.insert(topic.id, (topic.name.clone(), topic.partitions.len()));
+                    deleted.insert(
+                        topic.id,
+                        TopicLayout { name: topic.name.clone(), partition_count: topic.partitions.len() },
+                    );
                 }
             }
             image.apply(record).map_err(|source| ControllerError::Image { offset, source })?;
@@ -220,13 +224,19 @@ impl RaftStateMachine<RaftTypeConfig> for MetadataStateMachine {
             let meta = meta.clone();
             let bytes = bytes.clone();
             move |store: &SharedMetadataLog| {
-                let (id, image, last, membership) = validate_snapshot(&meta, &bytes)?;
-                store.journal.lock().install(id, last, membership.clone(), &bytes, store.clock.now())?;
-                Ok((id, image, last, membership))
+                let validated = validate_snapshot(&meta, &bytes)?;
+                store.journal.lock().install(
+                    validated.id,
+                    validated.last_log_id,
+                    validated.membership.clone(),
+                    &bytes,
+                    store.clock.now(),
+                )?;
+                Ok(validated)
             }
         };
         let installed = self.store.run_blocking(install).await;
-        let (id, image, last, membership) = installed.map_err(|error| {
+        let ValidatedSnapshot { id, image, last_log_id: last, membership } = installed.map_err(|error| {
             StorageIOError::write_snapshot(Some(meta.signature()), self.store.record_failure(&error))
         })?;
 
@@ -262,17 +272,24 @@ fn meta_of(saved: &LatestSnapshot) -> SnapshotMeta {
     }
 }
 
+/// A leader's snapshot whose content matches its metadata.
+struct ValidatedSnapshot {
+    id: SnapshotId,
+    image: MetadataImage,
+    last_log_id: LogId,
+    membership: StoredMembership,
+}
+
 /// Parses a leader's snapshot, and checks that its content matches the metadata in the request.
-fn validate_snapshot(
-    meta: &SnapshotMeta,
-    bytes: &Bytes,
-) -> Result<(SnapshotId, MetadataImage, LogId, StoredMembership), ControllerError> {
+fn validate_snapshot(meta: &SnapshotMeta, bytes: &Bytes) -> Result<ValidatedSnapshot, ControllerError> {
     let mismatch = |problem: String| ControllerError::Mismatch { offset: -1, problem };
     let id = SnapshotId::from_name(&meta.snapshot_id)
         .ok_or_else(|| mismatch(format!("'{}' is not the name of a snapshot", meta.snapshot_id)))?;
     let content = snapshot::decode(bytes)?;
     match content.position {
-        Some((last, membership)) if Some(last) == meta.last_log_id => Ok((id, content.image, last, membership)),
+        Some((last, membership)) if Some(last) == meta.last_log_id => {
+            Ok(ValidatedSnapshot { id, image: content.image, last_log_id: last, membership })
+        }
         _ => {
             let name = &meta.snapshot_id;
             Err(mismatch(format!("the last entry of snapshot {name} is missing, or is not that of the request")))

@@ -37,13 +37,27 @@ const HANDSHAKE_TIMEOUT_FACTOR: u32 = 4;
 
 type SharedConnectionSlot = Arc<Mutex<QuorumConnectionSlot>>;
 
+/// A controller at one particular address.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) struct QuorumRoute {
+    id: NodeId,
+    host: String,
+    port: u16,
+}
+
+impl QuorumRoute {
+    pub(super) fn to(node: &QuorumNode) -> QuorumRoute {
+        QuorumRoute { id: node.id, host: node.host.clone(), port: node.port }
+    }
+}
+
 /// The connections to the other controllers.
 #[derive(Debug)]
 pub(super) struct QuorumConnections {
     dialer: NodeDialer,
     timeout: Duration,
     stall_timeout: Duration,
-    slots: parking_lot::Mutex<HashMap<(NodeId, String, u16), SharedConnectionSlot>>,
+    slots: parking_lot::Mutex<HashMap<QuorumRoute, SharedConnectionSlot>>,
 }
 
 #[derive(Default)]
@@ -68,7 +82,7 @@ impl QuorumConnections {
     }
 
     fn slot(&self, to: &QuorumNode) -> SharedConnectionSlot {
-        self.slots.lock().entry((to.id, to.host.clone(), to.port)).or_default().clone()
+        self.slots.lock().entry(QuorumRoute::to(to)).or_default().clone()
     }
 
     /// Makes the next request reconnect, unless the connection is recent.

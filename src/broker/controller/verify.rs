@@ -68,15 +68,21 @@ pub fn verify_metadata(fs: &dyn FileSystem, root: &Path, was_clean: bool) -> Res
         return Ok(());
     }
 
-    let (path, problem) = invalid.unwrap_or_else(|| {
+    let InvalidData { path, problem } = invalid.unwrap_or_else(|| {
         let path = segments.pop().map_or(dir, |(_, path)| path);
         let problem = format!(
             "the metadata log has lost committed changes: the log ends at offset {end}, but was committed up to \
              {committed_end}"
         );
-        (path, problem)
+        InvalidData { path, problem }
     });
     Err(ControllerError::Damaged { path, problem, removable: if end > 0 { evidence } else { Vec::new() } })
+}
+
+/// The first invalid data in the metadata log.
+struct InvalidData {
+    path: PathBuf,
+    problem: String,
 }
 
 /// A pass over the batches of all segments.
@@ -90,27 +96,28 @@ struct MetadataLogVerifier {
 }
 
 impl MetadataLogVerifier {
-    /// Returns the file and a description of the first invalid data. Returns an error instead if a crash cannot explain
-    /// it.
+    /// Finds the first invalid data. Returns an error instead if a crash cannot explain it.
     fn run(
         &mut self,
         fs: &dyn FileSystem,
         segments: &[(Offset, PathBuf)],
-    ) -> Result<Option<(PathBuf, String)>, ControllerError> {
+    ) -> Result<Option<InvalidData>, ControllerError> {
         for (base, path) in segments {
             if *base != self.end_offset {
                 let problem = format!("the previous segment ends at offset {}", self.end_offset);
-                return Ok(Some((path.clone(), problem)));
+                return Ok(Some(InvalidData { path: path.clone(), problem }));
             }
 
             let bytes = read_file(fs, path, usize::MAX).map_err(StorageError::io("reading", path))?.unwrap_or_default();
             for batch in batches(&bytes) {
                 match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
-                    Err(error) => return Ok(Some((path.clone(), self.describe(&error.to_string())))),
+                    Err(error) => {
+                        return Ok(Some(InvalidData { path: path.clone(), problem: self.describe(&error.to_string()) }));
+                    }
                     // A torn write can zero just the base offset, which the CRC does not cover.
                     Ok(batch) if batch.base_offset() < self.end_offset => {
                         let problem = format!("it has offset {}", batch.base_offset());
-                        return Ok(Some((path.clone(), self.describe(&problem))));
+                        return Ok(Some(InvalidData { path: path.clone(), problem: self.describe(&problem) }));
                     }
                     Ok(batch) => self
                         .accept_batch(&batch)

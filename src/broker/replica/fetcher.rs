@@ -123,11 +123,18 @@ struct FollowedReplica {
     partition: Arc<Partition>,
 }
 
+/// Identifies one of the fetchers for a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct FetcherKey {
+    leader: NodeId,
+    index: i32,
+}
+
 #[derive(Debug, Default)]
 struct FetcherState {
     /// `None` until the fetchers are started.
     config: Option<Arc<FetcherConfig>>,
-    tasks: HashMap<(NodeId, i32), Arc<FetcherHandle>>,
+    tasks: HashMap<FetcherKey, Arc<FetcherHandle>>,
 
     followed: HashMap<TopicPartition, FollowedReplica>,
 }
@@ -194,7 +201,7 @@ impl FetcherManager {
     /// Returns how long each leader with an outstanding fetch has been unresponsive.
     pub(super) fn response_delays(&self, now: Duration) -> BTreeMap<NodeId, Duration> {
         let mut response_delays = BTreeMap::new();
-        for ((leader, _), fetcher) in &self.state.lock().tasks {
+        for (FetcherKey { leader, .. }, fetcher) in &self.state.lock().tasks {
             if let Some(since) = *fetcher.unanswered_since.lock() {
                 let longest: &mut Duration = response_delays.entry(*leader).or_default();
                 *longest = now.saturating_sub(since).max(*longest);
@@ -226,7 +233,7 @@ impl FetcherState {
     ) {
         let Some(config) = &self.config else { return };
         let index = fetcher_index(id, config.fetcher_count);
-        let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
+        let fetcher = self.tasks.entry(FetcherKey { leader, index }).or_insert_with(|| {
             let fetcher = Arc::new(FetcherHandle::default());
             let task = FetcherTask {
                 leader,

@@ -64,6 +64,14 @@ pub(super) struct IsrUpdateOutcome {
     pub(super) low_watermark_changed: bool,
 }
 
+/// The progress of an in-sync follower.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct InSyncFollower {
+    pub(super) node: NodeId,
+    pub(super) log_end: Offset,
+    pub(super) last_caught_up: Option<Duration>,
+}
+
 /// An ISR that the leader requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct IsrProposal {
@@ -523,18 +531,16 @@ impl LeaderState {
         self.followers.iter().any(|follower| follower.node == node)
     }
 
-    /// Returns the in-sync followers whose log contains `offset`, as (node, log end offset, time last caught up).
-    pub(super) fn in_sync_followers_with(
-        &self,
-        offset: Offset,
-    ) -> impl Iterator<Item = (NodeId, Offset, Option<Duration>)> {
+    /// Returns the in-sync followers whose log contains `offset`.
+    pub(super) fn in_sync_followers_with(&self, offset: Offset) -> impl Iterator<Item = InSyncFollower> {
         let contains_offset = move |follower: &&FollowerState| {
             self.isr.contains(&follower.node) && (follower.log_start.max(0)..=follower.log_end).contains(&offset)
         };
-        self.followers
-            .iter()
-            .filter(contains_offset)
-            .map(|follower| (follower.node, follower.log_end, follower.last_caught_up))
+        self.followers.iter().filter(contains_offset).map(|follower| InSyncFollower {
+            node: follower.node,
+            log_end: follower.log_end,
+            last_caught_up: follower.last_caught_up,
+        })
     }
 
     /// Returns the minimum of `log_start` and the log start offsets of the live followers.

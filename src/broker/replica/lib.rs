@@ -72,8 +72,10 @@ pub use fetcher::{
 pub use following::{FetchPosition, LeaderFetchData};
 pub use isr::{IsrState, SLOWNESS_CHECK_INTERVAL};
 pub use link::BrokerAddressLookup;
+pub use log_ends::PartitionOffsets;
 pub use lost_records::RecordLoss;
 pub use manager::{PartitionSpec, ReplicaManager};
+pub use mirroring::MirroredAppend;
 pub use partition::{Partition, PendingProduceAck, RequiredAcks};
 pub use probation::Probation;
 pub use reading::{FetchRequestReplicaState, FetchResult, PartitionReadParams};

@@ -2,11 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use strandline_common::ids::TopicPartition;
+use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::checkpoint::CheckpointOffsets;
 use strandline_metadata::plan::{LeaderlessPartition, ReportedReplicaLogEnd};
 
 use super::manager::ReplicaManager;
+
+/// The range of a partition's committed records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PartitionOffsets {
+    /// The log start offset.
+    pub log_start: Offset,
+    /// The high watermark.
+    pub high_watermark: Offset,
+}
 
 /// Returns whether the log dir may be new, or is missing the directory of a partition that had records.
 pub(super) fn are_logs_lost(
@@ -27,6 +36,21 @@ pub(super) fn are_logs_lost(
 }
 
 impl ReplicaManager {
+    /// Returns the log start offset and the high watermark of a partition without opening it. If it is not open, these
+    /// are the last checkpointed offsets, or 0 where none was saved.
+    pub fn offsets(&self, id: &TopicPartition) -> PartitionOffsets {
+        if let Some(open) = self.get(&id.topic, id.partition) {
+            return PartitionOffsets { log_start: open.log_start_offset(), high_watermark: open.high_watermark() };
+        }
+
+        let checkpoints = self.checkpoints.lock();
+        let saved = |offsets: &CheckpointOffsets| offsets.get(id).copied().unwrap_or(0);
+        PartitionOffsets {
+            log_start: saved(&checkpoints.log_starts),
+            high_watermark: saved(&checkpoints.high_watermarks),
+        }
+    }
+
     /// Marks logs with a missing or corrupt tail as lost. Does nothing after an unclean shutdown, when no log is
     /// trusted anyway.
     ///
@@ -94,7 +118,7 @@ impl ReplicaManager {
                 let offset = partition.log_end_offset();
                 ReportedReplicaLogEnd { last_epoch: partition.epoch_of(offset - 1), offset, ..empty }
             }
-            None => ReportedReplicaLogEnd { offset: self.offsets(id).1, is_estimate: true, ..empty },
+            None => ReportedReplicaLogEnd { offset: self.offsets(id).high_watermark, is_estimate: true, ..empty },
         }
     }
 }

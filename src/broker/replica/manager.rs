@@ -240,19 +240,6 @@ impl ReplicaManager {
         }
     }
 
-    /// Returns the log start offset and the high watermark of a partition without opening it. If it is not open, these
-    /// are the last checkpointed offsets, or 0 where none was saved.
-    pub fn offsets(&self, id: &TopicPartition) -> (Offset, Offset) {
-        match self.get(&id.topic, id.partition) {
-            Some(partition) => (partition.log_start_offset(), partition.high_watermark()),
-            None => {
-                let checkpoints = self.checkpoints.lock();
-                let saved = |offsets: &CheckpointOffsets| offsets.get(id).copied().unwrap_or(0);
-                (saved(&checkpoints.log_starts), saved(&checkpoints.high_watermarks))
-            }
-        }
-    }
-
     /// Returns all open partitions.
     pub fn all_open(&self) -> Vec<Arc<Partition>> {
         self.open_partitions.read().values().flat_map(|partitions| partitions.values().cloned()).collect()

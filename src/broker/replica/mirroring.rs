@@ -10,6 +10,15 @@ use strandline_record::batches;
 use super::error::PartitionAppendError;
 use super::partition::{Partition, PendingProduceAck, ReplicaRole, RequiredAcks};
 
+/// The result of appending mirrored batches.
+#[derive(Debug)]
+pub struct MirroredAppend {
+    /// The new log end offset.
+    pub log_end: Offset,
+    /// A handle for awaiting replication.
+    pub replication: PendingProduceAck,
+}
+
 impl Partition {
     /// Returns the error message for producers if this partition belongs to a mirror topic.
     pub fn mirror_refusal(&self) -> Option<String> {
@@ -41,8 +50,7 @@ impl Partition {
     }
 
     /// Appends mirrored batches if the log ends at `expected_end`. Also advances the log start offset toward
-    /// `log_start`, up to the high watermark; a `log_start` beyond the log end empties the log. Returns the new log end
-    /// offset and a handle for awaiting replication.
+    /// `log_start`, up to the high watermark; a `log_start` beyond the log end empties the log.
     ///
     /// # Errors
     /// [`PartitionAppendError::OtherEnd`], [`PartitionAppendError::Stopping`], [`PartitionAppendError::Mirror`] if the
@@ -53,7 +61,7 @@ impl Partition {
         expected_end: Offset,
         log_start: Offset,
         now: Timestamp,
-    ) -> Result<(Offset, PendingProduceAck), PartitionAppendError> {
+    ) -> Result<MirroredAppend, PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
         let (mut guard, lock_wait) = stalls.lock(&self.inner);
         let inner = &mut *guard;
@@ -125,6 +133,6 @@ impl Partition {
             traffic.add(TopicCounterKind::RecordsIn, record_count);
             traffic.add(TopicCounterKind::BytesIn, records.len() as u64);
         }
-        Ok((replication.offset, replication))
+        Ok(MirroredAppend { log_end: replication.offset, replication })
     }
 }

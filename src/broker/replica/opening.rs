@@ -153,7 +153,7 @@ impl ReplicaManager {
         let open = if needs_recovery { LogDir::recover_log } else { LogDir::open_log };
         let (mut log, report) = open(&self.dir, spec.id.clone(), spec.config.clone(), now)?;
         if self.dir.was_clean() {
-            let (_, saved_end) = self.offsets(&spec.id);
+            let saved_end = self.offsets(&spec.id).high_watermark;
             self.resume_lost_log(spec, &mut log, saved_end)?;
         }
         self.forget_lost_tail(&log)?;

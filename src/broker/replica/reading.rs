@@ -206,8 +206,8 @@ impl Partition {
     pub fn nearest(&self, offset: Offset, near: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let inner = self.inner.lock();
         let ReplicaRole::Leading(leadership) = &inner.role else { return None };
-        let near = leadership.in_sync_followers_with(offset).filter(|(node, ..)| near(*node));
-        near.max_by_key(|(_, log_end, caught_up)| (*log_end, *caught_up)).map(|(node, ..)| node)
+        let near = leadership.in_sync_followers_with(offset).filter(|follower| near(follower.node));
+        near.max_by_key(|follower| (follower.log_end, follower.last_caught_up)).map(|follower| follower.node)
     }
 
     /// Registers `waiter` to be woken when the high watermark rises.

@@ -80,7 +80,7 @@ impl DiskStallMonitor {
     /// Runs an append that has already waited `lock_wait`, and reports a stall if the total time is too long.
     pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
-        let before = progress_markers(log);
+        let before = log_progress(log);
         let (result, duration) = self.time_write(|| leaving_a_worker_free(|| append(log)));
 
         if lock_wait + duration > STALL {
@@ -88,7 +88,7 @@ impl DiskStallMonitor {
                 counters.append_stalls.add(1);
             }
             let ms = (lock_wait + duration).as_millis();
-            let waited_for = stall_cause(lock_wait > duration, before, progress_markers(log));
+            let waited_for = stall_cause(lock_wait > duration, before, log_progress(log));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
         }
         result
@@ -191,15 +191,21 @@ fn watch(runtime: Handle, appends: Arc<InFlightAppendCounter>) -> Option<Thread>
     Supervisor::default().spawn_thread("watchdog", run).ok().map(|started| started.thread().clone())
 }
 
-/// Returns the segment count and the recovery point, which reveal whether an append rolled or synced the log.
-fn progress_markers(log: &Log) -> (usize, i64) {
-    (log.segment_count(), log.recovery_point())
+/// The state that reveals whether an append rolled or synced the log.
+#[derive(Clone, Copy)]
+struct LogProgress {
+    segment_count: usize,
+    recovery_point: i64,
 }
 
-/// Determines what an append waited for, from the [`progress_markers`] before and after it.
-fn stall_cause(is_lock: bool, before: (usize, i64), after: (usize, i64)) -> &'static str {
-    let has_rolled = after.0 > before.0;
-    let has_synced = after.1 > before.1;
+fn log_progress(log: &Log) -> LogProgress {
+    LogProgress { segment_count: log.segment_count(), recovery_point: log.recovery_point() }
+}
+
+/// Determines what an append waited for, from the [`log_progress`] before and after it.
+fn stall_cause(is_lock: bool, before: LogProgress, after: LogProgress) -> &'static str {
+    let has_rolled = after.segment_count > before.segment_count;
+    let has_synced = after.recovery_point > before.recovery_point;
 
     if is_lock {
         "the lock of the partition"
@@ -265,10 +271,10 @@ mod tests {
     fn stall_cause_distinguishes_lock_roll_sync_and_write() {
         let mut log = log();
         let mut cause_of = |is_lock, work: fn(&mut Log)| {
-            let before = progress_markers(&log);
+            let before = log_progress(&log);
             log.append_as_leader(batch("EWR"), 0, NOW).unwrap();
             work(&mut log);
-            stall_cause(is_lock, before, progress_markers(&log))
+            stall_cause(is_lock, before, log_progress(&log))
         };
         assert_eq!(cause_of(false, |_| ()), "the write");
         assert_eq!(cause_of(false, |log| log.flush(0).unwrap()), "a sync");

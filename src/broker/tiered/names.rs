@@ -96,17 +96,22 @@ pub fn is_table_file(object: &str) -> bool {
 
 /// Returns the leader epoch in a segment's object name, or `None` for other objects.
 pub fn epoch_of(object: &str) -> Option<LeaderEpoch> {
-    segment_of(object).map(|(_, epoch)| epoch)
+    segment_of(object).map(|segment| segment.leader_epoch)
 }
 
 /// Returns the end offset encoded in a segment's object name, or `None` for other objects. The segment's entry in the
 /// state may end earlier, if an unclean election discarded its last records.
 pub fn end_of(object: &str) -> Option<Offset> {
-    segment_of(object)?.0.checked_add(1)
+    segment_of(object)?.last_offset.checked_add(1)
 }
 
-/// Parses a segment's object name into its last offset and leader epoch.
-fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
+struct ParsedSegmentName {
+    last_offset: Offset,
+    leader_epoch: LeaderEpoch,
+}
+
+/// Parses a segment's object name.
+fn segment_of(object: &str) -> Option<ParsedSegmentName> {
     let name = object.rsplit('/').next()?;
     // The random id may contain the separator.
     let mut fields = name.splitn(4, '-');
@@ -120,7 +125,7 @@ fn segment_of(object: &str) -> Option<(Offset, LeaderEpoch)> {
     if !is_segment {
         return None;
     }
-    Some((last.parse().ok()?, epoch.parse().ok()?))
+    Some(ParsedSegmentName { last_offset: last.parse().ok()?, leader_epoch: epoch.parse().ok()? })
 }
 
 #[cfg(test)]

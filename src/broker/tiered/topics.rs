@@ -131,14 +131,20 @@ fn newest_in_cluster<'a>(incarnations: &'a [TopicIncarnation], cluster_id: &str)
     })
 }
 
+/// Remote records that a restored incarnation lacks.
+struct MissingRecords {
+    description: String,
+    /// Whether the restored incarnation can be selected regardless.
+    can_select: bool,
+}
+
 /// Finds the remote records that only `origin` has, compared with a restored incarnation whose states are `restored`.
-/// `shared` contains the offset at which each partition diverged. Returns a description of those records, if any, and
-/// whether the restored incarnation can be selected regardless.
+/// `shared` contains the offset at which each partition diverged.
 fn find_missing_records(
     restored: &BTreeMap<i32, RemoteLogState>,
     origin: &TopicIncarnation,
     shared: &BTreeMap<i32, Offset>,
-) -> Option<(String, bool)> {
+) -> Option<MissingRecords> {
     let topic = &origin.name.topic;
     let mut diverged_records = None;
     for (index, (_, state)) in &origin.states {
@@ -149,7 +155,10 @@ fn find_missing_records(
 
         if from < to {
             let last = to - 1;
-            return Some((format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"), false));
+            return Some(MissingRecords {
+                description: format!("has not uploaded the offsets {from} to {last} of {topic}-{index}"),
+                can_select: false,
+            });
         }
         if end > diverged_at && diverged_records.is_none() {
             diverged_records =
@@ -160,7 +169,7 @@ fn find_missing_records(
     let has_own_records = restored
         .iter()
         .any(|(index, state)| shared.get(index).is_some_and(|diverged_at| state.covered_end() > *diverged_at));
-    diverged_records.map(|description| (description, has_own_records))
+    diverged_records.map(|description| MissingRecords { description, can_select: has_own_records })
 }
 
 /// Returns the largest timestamp of a partition.
@@ -388,7 +397,11 @@ impl RemoteTopicCatalog {
             if origin_id == cluster_id {
                 continue;
             }
-            let Some((missing, can_select)) = find_missing_records(partitions, origin, &shared_ends) else { continue };
+            let Some(MissingRecords { description: missing, can_select }) =
+                find_missing_records(partitions, origin, &shared_ends)
+            else {
+                continue;
+            };
 
             let restored = format!("{cluster_id} (restored from {origin_id})");
             if !can_select {

@@ -46,7 +46,7 @@ use strandline_protocol::messages::produce::{
 use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
 use strandline_replica::{
-    LeaderHint, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck, RequiredAcks,
+    LeaderHint, MirroredAppend, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck, RequiredAcks,
 };
 
 use super::stale_leader::NextLookup;
@@ -612,7 +612,7 @@ fn append_mirrored(partition: Arc<Partition>, data: PartitionProduceData, now: T
     let log_start_offset = partition.log_start_offset();
 
     match appended {
-        Ok((mirror_end, replication)) => {
+        Ok(MirroredAppend { log_end: mirror_end, replication }) => {
             (PartitionProduceResponse { mirror_end, log_start_offset, ..response }, Some((partition, replication)))
         }
         Err(ref error @ PartitionAppendError::OtherEnd { end: mirror_end, source_epoch: mirror_epoch }) => {

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use strandline_common::ids::NodeId;
 use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{ConfigValues, broker as key};
+use strandline_controller::VoterContact;
 use strandline_metadata::image::BrokerImage;
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
@@ -132,8 +133,7 @@ impl HealthMonitor {
             let left_ms = first.expires_at.saturating_sub(node.socket_clock.now());
             Some(CertificateHealth { listener: listener.clone(), subject, left_ms })
         });
-        let voter =
-            |(id, silence): &(_, Option<Duration>)| VoterHealth { id: *id, silence_ms: silence.map_or(-1, millis) };
+        let voter = |voter: &VoterContact| VoterHealth { id: voter.id, silence_ms: voter.silence.map_or(-1, millis) };
 
         let strays = self.strays.lock().clone();
         let is_skew_confirmed = node.cluster_time.lock().is_skew_confirmed();

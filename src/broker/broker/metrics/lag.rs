@@ -154,7 +154,7 @@ impl GroupLagCalculator<'_> {
         let mut ends = Vec::new();
         for (id, progress) in &*partitions {
             if progress.leader == self.partitions.node.id {
-                let (_, high_watermark) = self.partitions.replicas.offsets(id);
+                let high_watermark = self.partitions.replicas.offsets(id).high_watermark;
                 ends.push((id.clone(), high_watermark));
             } else if progress.leader >= 0 {
                 let requested =
@@ -187,7 +187,7 @@ impl GroupLagCalculator<'_> {
         let started_at = self.partitions.node.socket_clock.monotonic();
         for (id, progress) in partitions.iter_mut().filter(|(_, progress)| progress.is_local) {
             // Retention may have removed a record whose timestamp is cached.
-            let (start, _) = self.partitions.replicas.offsets(id);
+            let start = self.partitions.replicas.offsets(id).log_start;
             for (_, unread) in progress.oldest_unconsumed.range_mut(..start) {
                 *unread = OldestUnconsumedRecord::NothingBefore(start);
             }

@@ -110,9 +110,9 @@ impl LocalPartitions {
                     counts.reassigning += usize::from(state.is_reassigning);
 
                     let labels: [&str; 2] = [&id.topic, &index.to_string()];
-                    let (start, end) = self.replicas.offsets(&id);
-                    samples.add(Metric::StartOffset, &labels, start);
-                    samples.add(Metric::EndOffset, &labels, end);
+                    let offsets = self.replicas.offsets(&id);
+                    samples.add(Metric::StartOffset, &labels, offsets.log_start);
+                    samples.add(Metric::EndOffset, &labels, offsets.high_watermark);
                 }
 
                 // An offline partition has no leader, so the controller reports it.

@@ -247,8 +247,9 @@ impl LocalPartitions {
         let cleanup = self.node.shutdown.blocking(move || {
             // A directory whose name does not match its topic ID is a copy that the user made, and is left untouched.
             let is_copy = |id: &TopicPartition, topic_id| {
-                let Some((name, count)) = metadata.controller.topic_layout(topic_id) else { return false };
-                *id.topic != *name || usize::try_from(id.partition).is_ok_and(|index| index >= count)
+                let Some(layout) = metadata.controller.topic_layout(topic_id) else { return false };
+                *id.topic != *layout.name
+                    || usize::try_from(id.partition).is_ok_and(|index| index >= layout.partition_count)
             };
 
             replicas.ignore_copies(is_copy)?;

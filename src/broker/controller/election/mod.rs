@@ -211,13 +211,13 @@ impl ControllerCore {
 
         let own_state = match effect {
             CandidacyEffect::RequestPreVote(id) => {
-                let state = send_request(id, pre_vote()).await.filter(|(_, has_leader)| !has_leader);
-                return CandidacyEvent::PreVote(id, state.map(|(state, _)| voter_state(state)));
+                let reply = send_request(id, pre_vote()).await.filter(|reply| !reply.has_leader);
+                return CandidacyEvent::PreVote(id, reply.map(|reply| voter_state(reply.response)));
             }
             CandidacyEffect::RequestVote(id, ballot) => {
                 let vote = vote_request(ballot).vote;
-                let response = send_request(id, vote_request(ballot)).await;
-                let is_granted = response.is_some_and(|(response, _)| response.vote_granted && response.vote == vote);
+                let response = send_request(id, vote_request(ballot)).await.map(|reply| reply.response);
+                let is_granted = response.is_some_and(|response| response.vote_granted && response.vote == vote);
                 return CandidacyEvent::Vote(id, is_granted);
             }
             CandidacyEffect::AwaitResult(ballot) => {

@@ -112,7 +112,7 @@ async fn an_isolated_leader_is_replaced_and_its_pending_change_is_discarded() {
     let node = quorum.nodes[&old].clone();
     let proposal = tokio::spawn(async move { node.propose(move |_| Ok(((), lonely))).await });
     let new = within(Duration::from_secs(1), quorum.leader(&others)).await;
-    let (predecessor, silent) = quorum.nodes[&new].take_predecessor().unwrap();
+    let crate::Predecessor { id: predecessor, silence: silent } = quorum.nodes[&new].take_predecessor().unwrap();
     let given_up = QuorumTimeouts::default().election;
     assert!(predecessor == old && silent >= given_up, "{predecessor} {silent:?}");
     assert_eq!(quorum.nodes[&new].take_predecessor(), None);

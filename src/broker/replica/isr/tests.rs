@@ -258,7 +258,7 @@ fn in_sync_followers_with_returns_followers_containing_the_offset() {
     let fetch_from = |node, offset, log_start| FollowerFetch { node, broker_epoch: 7, offset, log_start };
     let _ = leadership.handle_fetch(fetch_from(2, 100, 20), at(1), ANY);
     let _ = leadership.handle_fetch(fetch_from(3, 95, 0), at(1), ANY);
-    let at = |offset| leadership.in_sync_followers_with(offset).map(|(node, ..)| node).collect::<Vec<_>>();
+    let at = |offset| leadership.in_sync_followers_with(offset).map(|follower| follower.node).collect::<Vec<_>>();
     assert_eq!((at(10), at(95), at(98), at(101)), (vec![3], vec![2, 3], vec![2], vec![]));
 }
 
