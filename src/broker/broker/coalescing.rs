@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn batches_beyond_the_limit_are_appended_separately() {
-        let partition = (Str::from("flights"), Uuid::ZERO, 0);
+        let partition = ProducePartitionKey { topic_name: Str::from("flights"), topic_id: Uuid::ZERO, index: 0 };
         let sent: Vec<Bytes> = (0..MAX_BATCHES + 2).map(|number| Bytes::from(number.to_string())).collect();
         let mut coalescer = ProduceCoalescer::default();
         for batch in &sent {

@@ -28,6 +28,12 @@ use super::peers::broker_channel::InterBrokerChannel;
 use super::telemetry::ClientMetricsManager;
 use super::{disk, remote_store};
 
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct ConfigResourceKey {
+    type_code: i8,
+    name: String,
+}
+
 /// The parts of the metadata that a sequence of records changes.
 #[derive(Debug, Default)]
 struct MetadataDelta {
@@ -35,7 +41,7 @@ struct MetadataDelta {
     /// Topic ids and partition indexes.
     partitions: BTreeSet<(Uuid, i32)>,
     removed_topics: BTreeSet<Uuid>,
-    configs: BTreeSet<(i8, String)>,
+    configs: BTreeSet<ConfigResourceKey>,
     has_broker_changes: bool,
     has_feature_changes: bool,
     /// Whether users, tokens, ACLs or quotas changed. These take effect as soon as they are in the image.
@@ -57,7 +63,10 @@ impl MetadataDelta {
                 }
                 MetadataRecord::RemoveTopic(topic) => drop(delta.removed_topics.insert(topic.topic_id)),
                 MetadataRecord::Config(config) => {
-                    delta.configs.insert((config.resource_type, config.resource_name.to_string()));
+                    delta.configs.insert(ConfigResourceKey {
+                        type_code: config.resource_type,
+                        name: config.resource_name.to_string(),
+                    });
                 }
                 MetadataRecord::RegisterBroker(_)
                 | MetadataRecord::UnregisterBroker(_)
@@ -195,8 +204,8 @@ impl MetadataPublisher {
         }
         self.publish_partitions(delta.partitions).await;
 
-        for (kind, name) in delta.configs {
-            if let Some(kind) = ResourceType::from_code(kind) {
+        for ConfigResourceKey { type_code, name } in delta.configs {
+            if let Some(kind) = ResourceType::from_code(type_code) {
                 self.configs_changed(kind, &name).await;
             }
         }

@@ -15,8 +15,13 @@ use strandline_record::Batch;
 /// The maximum number of tracked partitions, which bounds the memory used per connection.
 const MAX_PARTITIONS: usize = 16_384;
 
-/// A partition as identified in a request: topic name, topic id and partition index.
-pub(super) type ProducePartitionKey = (Str, Uuid, i32);
+/// A partition as identified in a request.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(super) struct ProducePartitionKey {
+    pub(super) topic_name: Str,
+    pub(super) topic_id: Uuid,
+    pub(super) index: i32,
+}
 
 /// A batch's producer and inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,8 +83,8 @@ impl RejectedProduceBatches {
     ) {
         if code.retriable() && self.0.len() < MAX_PARTITIONS {
             // Copy the name: it is a slice of the request frame and would keep the whole frame alive.
-            let (topic_name, topic_id, index) = partition;
-            self.0.insert((Str::from(topic_name.to_string()), topic_id, index), (batch, code));
+            let topic_name = Str::from(partition.topic_name.to_string());
+            self.0.insert(ProducePartitionKey { topic_name, ..partition }, (batch, code));
         }
     }
 }
@@ -97,7 +102,7 @@ mod tests {
         (epoch, first_sequence): (i16, i32),
         code: ErrorCode,
     ) -> ErrorCode {
-        let partition = (Str::from("flights"), Uuid::ZERO, index);
+        let partition = ProducePartitionKey { topic_name: Str::from("flights"), topic_id: Uuid::ZERO, index };
         let batch = ProducerSequenceRange {
             producer_id: 7,
             producer_epoch: epoch,

@@ -104,6 +104,22 @@ impl RequestFault {
     }
 }
 
+/// The effect of a fault on one request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct TriggeredFault<T> {
+    /// The fault's ID.
+    pub(super) id: u64,
+    pub(super) effect: T,
+}
+
+/// An error to inject for one topic of a request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct DueTopicError {
+    pub(super) fault_id: u64,
+    pub(super) topic: String,
+    pub(super) code: ErrorCode,
+}
+
 /// The injected faults of one broker.
 #[derive(Debug, Default)]
 pub struct RequestFaults {
@@ -160,7 +176,7 @@ impl RequestFaults {
         api: ApiKey,
         client_id: &str,
         parts: &[RequestLogPartitionEntry],
-    ) -> Option<(u64, TransportFault)> {
+    ) -> Option<TriggeredFault<TransportFault>> {
         if !self.has_faults() {
             return None;
         }
@@ -177,11 +193,11 @@ impl RequestFaults {
                     selection.skip -= 1;
                 } else if triggered.is_none() {
                     fault.left = fault.left.map(|left| left - 1);
-                    triggered = Some((fault.id, *interruption));
+                    triggered = Some(TriggeredFault { id: fault.id, effect: *interruption });
                 }
             }
 
-            if let Some((id, _)) = triggered {
+            if let Some(TriggeredFault { id, .. }) = triggered {
                 self.in_progress.lock().push(id);
             }
         });
@@ -198,9 +214,8 @@ impl RequestFaults {
         });
     }
 
-    /// Returns the fault id and error code if the whole request must be rejected, and counts the request against that
-    /// fault.
-    pub(super) fn take_request_error(&self, api: ApiKey, client_id: &str) -> Option<(u64, ErrorCode)> {
+    /// Returns the error if the whole request must be rejected, and counts the request against its fault.
+    pub(super) fn take_request_error(&self, api: ApiKey, client_id: &str) -> Option<TriggeredFault<ErrorCode>> {
         if !self.has_faults() {
             return None;
         }
@@ -210,18 +225,20 @@ impl RequestFaults {
             let mut due = faults.iter_mut().filter(|fault| fault.topic.is_none() && fault.is_due(api, client_id));
             if let Some((code, fault)) = due.find_map(|fault| Some((fault.code()?, fault))) {
                 fault.left = fault.left.map(|left| left - 1);
-                taken = Some((fault.id, code));
+                taken = Some(TriggeredFault { id: fault.id, effect: code });
             }
         });
         taken
     }
 
-    /// Returns the fault id, topic and error code for each topic to reject in a request to `api`. Does not count the
-    /// request yet.
-    pub(super) fn due_topic_errors(&self, api: ApiKey, client_id: &str) -> Vec<(u64, String, ErrorCode)> {
+    /// Returns the error for each topic to reject in a request to `api`. Does not count the request yet.
+    pub(super) fn due_topic_errors(&self, api: ApiKey, client_id: &str) -> Vec<DueTopicError> {
         let faults = self.faults.lock();
         let due = faults.iter().filter(|fault| fault.is_due(api, client_id));
-        due.filter_map(|fault| Some((fault.id, fault.topic.clone()?, fault.code()?))).collect()
+        due.filter_map(|fault| {
+            Some(DueTopicError { fault_id: fault.id, topic: fault.topic.clone()?, code: fault.code()? })
+        })
+        .collect()
     }
 
     /// Counts one rejected request against a fault. Returns `false` if the fault has since been exhausted or removed.
@@ -298,7 +315,10 @@ mod tests {
             )
         };
         assert_eq!([taken("u", 1, 5), taken("t", 0, 5), taken("t", 1, 4), taken("t", 1, 5)], [None; 4]);
-        assert_eq!([taken("t", 1, 6), taken("t", 1, 7)], [Some((1, TransportFault::HoldRequest)), None]);
+        assert_eq!(
+            [taken("t", 1, 6), taken("t", 1, 7)],
+            [Some(TriggeredFault { id: 1, effect: TransportFault::HoldRequest }), None]
+        );
     }
 
     #[tokio::test]
@@ -316,7 +336,7 @@ mod tests {
         let faults = RequestFaults::default();
         faults.add(fault(1, ErrorCode::NOT_LEADER_OR_FOLLOWER, Some(2)));
         faults.add(fault(2, ErrorCode::REQUEST_TIMED_OUT, None));
-        let taken = || faults.take_request_error(ApiKey::Produce, "").map(|(_, code)| code);
+        let taken = || faults.take_request_error(ApiKey::Produce, "").map(|fault| fault.effect);
         assert_eq!([taken(), taken()], [Some(ErrorCode::NOT_LEADER_OR_FOLLOWER); 2]);
         assert_eq!([taken(), taken()], [Some(ErrorCode::REQUEST_TIMED_OUT); 2]);
         assert_eq!(faults.take_request_error(ApiKey::Fetch, ""), None);
@@ -333,9 +353,12 @@ mod tests {
         faults.add(RequestFault { client_id: Some("gull".into()), ..fault(1, code, Some(1)) });
         faults.add(RequestFault { topic: Some("t".into()), ..fault(2, code, Some(1)) });
         assert_eq!(faults.take_request_error(ApiKey::Produce, "tern"), None);
-        assert_eq!(faults.take_request_error(ApiKey::Produce, "gull"), Some((1, code)));
+        assert_eq!(faults.take_request_error(ApiKey::Produce, "gull"), Some(TriggeredFault { id: 1, effect: code }));
         assert_eq!(faults.due_topic_errors(ApiKey::Fetch, "gull"), []);
-        assert_eq!(faults.due_topic_errors(ApiKey::Produce, "gull"), [(2, "t".to_owned(), code)]);
+        assert_eq!(
+            faults.due_topic_errors(ApiKey::Produce, "gull"),
+            [DueTopicError { fault_id: 2, topic: "t".to_owned(), code }]
+        );
         assert!(faults.take_one(2) && !faults.take_one(2) && !faults.take_one(7));
         assert_eq!(faults.due_topic_errors(ApiKey::Produce, "gull"), []);
     }
@@ -346,7 +369,7 @@ mod tests {
         faults.add(fault(1, ErrorCode::REQUEST_TIMED_OUT, Some(1)));
         let mut waiting = Box::pin(faults.until_used(1));
         assert!((&mut waiting).now_or_never().is_none());
-        let (id, _) = faults.take_request_error(ApiKey::Produce, "").unwrap();
+        let id = faults.take_request_error(ApiKey::Produce, "").unwrap().id;
         faults.undo_count(id);
         assert!((&mut waiting).now_or_never().is_none());
         faults.take_request_error(ApiKey::Produce, "");

@@ -70,10 +70,16 @@ impl RemoteDirChangeTracker {
     }
 }
 
-fn parse_line(line: &str) -> Option<(Uuid, &str, u64)> {
+struct CheckpointLine<'a> {
+    topic_id: Uuid,
+    directory: &'a str,
+    file_number: u64,
+}
+
+fn parse_line(line: &str) -> Option<CheckpointLine<'_>> {
     let (topic_id, rest) = line.split_once(' ')?;
     let (number, directory) = rest.split_once(' ')?;
-    Some((topic_id.parse().ok()?, directory, number.parse().ok()?))
+    Some(CheckpointLine { topic_id: topic_id.parse().ok()?, directory, file_number: number.parse().ok()? })
 }
 
 /// Parses the number of a state file or table version. Returns `None` for other objects.
@@ -102,8 +108,8 @@ impl ObjectStoreCheckpoint {
 
         let mut tracker = RemoteDirChangeTracker::default();
         let text = text.unwrap_or_default();
-        for (topic_id, directory, number) in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
-            tracker.record_file(topic_id, directory, number);
+        for line in String::from_utf8_lossy(&text).lines().filter_map(parse_line) {
+            tracker.record_file(line.topic_id, line.directory, line.file_number);
         }
 
         let saved_change_count = Mutex::new(tracker.change_count);

@@ -112,7 +112,10 @@ impl MetadataLogVerifier {
             for batch in batches(&bytes) {
                 match batch.and_then(|batch| batch.verify_crc().map(|()| batch)) {
                     Err(error) => {
-                        return Ok(Some(InvalidData { path: path.clone(), problem: self.describe(&error.to_string()) }));
+                        return Ok(Some(InvalidData {
+                            path: path.clone(),
+                            problem: self.describe(&error.to_string()),
+                        }));
                     }
                     // A torn write can zero just the base offset, which the CRC does not cover.
                     Ok(batch) if batch.base_offset() < self.end_offset => {

@@ -86,7 +86,8 @@ impl LocalCluster {
         let files = RemoteSegmentStore::new(store.map_err(RemoteTopicLookupError::from)?);
         copy.check_remote_segments(self.file_system().as_ref(), &files, &self.cluster_id().await?).await?;
         // A recently restored cluster may not have written its own states to the store yet.
-        copy.share_remote_segments(&files, &self.cluster_id().await?, false).await?;
+        let is_new = false;
+        copy.share_remote_segments(&files, &self.cluster_id().await?, is_new).await?;
         Ok(Some(files))
     }
 

@@ -82,6 +82,13 @@ impl Gate {
     }
 }
 
+/// One direction of the network between two brokers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct Link {
+    from: NodeId,
+    to: NodeId,
+}
+
 /// A fault-injecting network that can cut, delay and break links between brokers, and pause brokers.
 #[derive(Debug)]
 pub struct Network {
@@ -90,7 +97,7 @@ pub struct Network {
     ports: Mutex<HashMap<u16, NodeId>>,
     broker_gates: Mutex<HashMap<NodeId, Arc<Gate>>>,
     /// The gate of each link, derived from `link_faults`. Lock this before `link_faults`.
-    link_gates: Mutex<HashMap<(NodeId, NodeId), Arc<Gate>>>,
+    link_gates: Mutex<HashMap<Link, Arc<Gate>>>,
     link_faults: Mutex<LinkFaults>,
     faults: Arc<Faults>,
 }
@@ -128,7 +135,7 @@ impl Network {
         *self.link_faults.lock() = links.clone();
         self.faults.delay_ms.store(links.delay_ms(), Ordering::Relaxed);
         self.faults.break_rate.store(links.break_rate(), Ordering::Relaxed);
-        for ((from, to), gate) in gates.iter() {
+        for (Link { from, to }, gate) in gates.iter() {
             gate.set(links.is_cut(*from, *to));
         }
     }
@@ -159,7 +166,7 @@ impl Network {
 
     fn link(&self, from: NodeId, to: NodeId) -> Arc<Gate> {
         let mut links = self.link_gates.lock();
-        let gate = links.entry((from, to)).or_default();
+        let gate = links.entry(Link { from, to }).or_default();
         gate.set(self.link_faults.lock().is_cut(from, to));
         gate.clone()
     }
@@ -268,6 +275,12 @@ impl TransportListener for GatedListener {
     }
 }
 
+/// Data that has been read but is still being delayed.
+struct DelayedData {
+    release_timer: SleepFuture,
+    bytes: Vec<u8>,
+}
+
 /// A connection whose reads and writes wait for their gates to be open.
 struct Gated {
     /// An accepted connection may outlive its listener.
@@ -277,8 +290,7 @@ struct Gated {
     receive_gates: Vec<Arc<Gate>>,
     faults: Arc<Faults>,
     clock: SharedClock,
-    /// Data that has been read but is still being delayed, and the timer that releases it.
-    delayed_data: Option<(SleepFuture, Vec<u8>)>,
+    delayed_data: Option<DelayedData>,
 }
 
 impl fmt::Debug for Gated {
@@ -307,8 +319,8 @@ impl AsyncRead for Gated {
     ) -> Poll<io::Result<()>> {
         let this = &mut *self;
         ready!(all_open(this.receive_gates.iter(), context));
-        if let Some((sleep, bytes)) = &mut this.delayed_data {
-            ready!(sleep.as_mut().poll(context));
+        if let Some(DelayedData { release_timer, bytes }) = &mut this.delayed_data {
+            ready!(release_timer.as_mut().poll(context));
             let count = bytes.len().min(buffer.remaining());
             buffer.put_slice(&bytes[..count]);
             bytes.drain(..count);
@@ -333,7 +345,7 @@ impl AsyncRead for Gated {
         }
 
         bytes.truncate(length);
-        this.delayed_data = Some((this.clock.sleep(Duration::from_millis(delay)), bytes));
+        this.delayed_data = Some(DelayedData { release_timer: this.clock.sleep(Duration::from_millis(delay)), bytes });
         // Poll again to register the waker with the delay timer.
         Pin::new(this).poll_read(context, buffer)
     }

@@ -9,6 +9,7 @@
 //! Crash: the file is not synced, and outlives its broker. It is valid only while the process it names holds the
 //! directory lock. Process ids are reused, so a broker empties a stale file before acquiring the lock.
 
+use crate::shared_dir::SharedDirId;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -34,7 +35,7 @@ pub struct DirectoryOwner {
     pub schema_registry: Option<String>,
     /// The ID of the shared directory, if other processes may take it over when this broker stops.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub shared_dir: Option<(u64, u64)>,
+    pub shared_dir: Option<SharedDirId>,
     /// The broker's [`network_identity`]. Earlier releases omit this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<String>,

@@ -37,6 +37,7 @@ use super::monitor::kill_on_failure;
 use super::orders::Bound;
 use super::owner::{DirectoryOwner, clear_stale_address};
 use super::services::{Service, ServiceServer};
+use crate::shared_dir::SharedDirId;
 
 /// The backoff between attempts to bind a port that is still in use.
 const REBIND_BACKOFF: Duration = Duration::from_millis(50);
@@ -426,7 +427,7 @@ impl RunningBroker {
     }
 
     /// Returns the record that tells other processes how to reach this broker.
-    fn directory_owner(&self, is_plaintext: bool, shared_dir: Option<(u64, u64)>) -> DirectoryOwner {
+    fn directory_owner(&self, is_plaintext: bool, shared_dir: Option<SharedDirId>) -> DirectoryOwner {
         DirectoryOwner {
             process: std::process::id().to_string(),
             bootstrap_servers: self.bootstrap_servers(),

@@ -13,6 +13,7 @@ use strandline_log::fs::{FileSystem, NoFsyncFs, RealFs, read_file};
 use strandline_metadata::plan::CreateTopic;
 
 use super::properties::Properties;
+use crate::shared_dir::SharedDirId;
 
 /// The maximum size of a properties file.
 const MAX_PROPERTIES: usize = 1 << 20;
@@ -73,7 +74,7 @@ pub struct BrokerSettings {
     /// The topics to create at startup if they do not exist.
     pub(super) first_topics: Vec<CreateTopic>,
     /// The ID of the data directory, if other processes may take it over.
-    pub(super) shared_dir: Option<(u64, u64)>,
+    pub(super) shared_dir: Option<SharedDirId>,
 }
 
 impl Default for BrokerSettings {

@@ -21,7 +21,12 @@ use crate::access::quota_buckets::QuotaBuckets;
 use crate::{Connection, Listener};
 
 /// Identifies a token bucket: the quota key, plus the user and client id if the quota entity includes them.
-type QuotaBucketKey = (&'static str, Option<String>, Option<String>);
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+struct QuotaBucketKey {
+    quota: &'static str,
+    user: Option<String>,
+    client_id: Option<String>,
+}
 
 /// Token bucket capacities, in seconds at the quota's rate. They match Apache Kafka's rate measurement windows.
 #[derive(Debug, Clone, Copy)]
@@ -161,7 +166,11 @@ impl AccessControl {
             // The matching entity determines who shares the bucket. A quota for a user alone, for example, is shared by
             // all of that user's client ids.
             let user = entity.contains_key(USER).then(|| principal.name.clone());
-            let bucket_key = (key, user, entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()));
+            let bucket_key = QuotaBucketKey {
+                quota: key,
+                user,
+                client_id: entity.contains_key(CLIENT_ID).then(|| client_id.to_owned()),
+            };
             Some(ClientQuotaLimit { bucket_key, rate, burst_seconds })
         })
     }
@@ -238,8 +247,11 @@ mod tests {
     /// Returns the quota for a request that starts `millis` milliseconds after the first request.
     fn quota(quotas: &Arc<ClientQuotas>, is_strict: bool, millis: u64) -> ControllerMutationQuota {
         let now = Duration::from_secs(500) + Duration::from_millis(millis);
-        let client =
-            ClientQuotaLimit { bucket_key: (CONTROLLER_MUTATION_RATE, None, None), rate: 2.0, burst_seconds: 11.0 };
+        let client = ClientQuotaLimit {
+            bucket_key: QuotaBucketKey { quota: CONTROLLER_MUTATION_RATE, user: None, client_id: None },
+            rate: 2.0,
+            burst_seconds: 11.0,
+        };
         let limit = Some(ControllerMutationLimit { quotas: quotas.clone(), client, now });
         ControllerMutationQuota { limit, is_strict, throttle_time: Mutex::default() }
     }

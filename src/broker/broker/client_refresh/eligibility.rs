@@ -15,8 +15,14 @@ use strandline_common::ids::Offset;
 
 use crate::Connection;
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LibraryVersion {
+    major: u32,
+    minor: u32,
+}
+
 /// The first version of librdkafka that drops a broker when a metadata response omits it.
-const MIN_LIBRDKAFKA_VERSION: (u32, u32) = (2, 10);
+const MIN_LIBRDKAFKA_VERSION: LibraryVersion = LibraryVersion { major: 2, minor: 10 };
 
 /// What a connection has been used for.
 #[derive(Debug, Default)]
@@ -62,7 +68,7 @@ fn drops_unlisted_brokers(software_name: &str, software_version: &str) -> bool {
 }
 
 /// Returns the major and minor version of the librdkafka in a client library, or `None` for any other library.
-fn librdkafka_version(software_name: &str, software_version: &str) -> Option<(u32, u32)> {
+fn librdkafka_version(software_name: &str, software_version: &str) -> Option<LibraryVersion> {
     // Some bindings report both versions, as in `2.3.0-rdkafka-2.10.1`. Confluent's others are numbered like
     // librdkafka.
     let version = match software_version.split_once("rdkafka-") {
@@ -74,7 +80,7 @@ fn librdkafka_version(software_name: &str, software_version: &str) -> Option<(u3
     let mut numbers = version.split(['.', '-']);
     let major = numbers.next()?.parse().ok()?;
     let minor = numbers.next()?.parse().ok()?;
-    Some((major, minor))
+    Some(LibraryVersion { major, minor })
 }
 
 #[cfg(test)]

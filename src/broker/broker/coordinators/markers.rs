@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::ids::{NodeId, ProducerId, TopicPartition};
 use strandline_coordinator::transactions::TxnMarker;
 use strandline_coordinator::{CoordinatorEndTxnMarker, TxnMarkerWriteResult};
 use strandline_log::{AppendOptions, AppendOrigin, TxnVerificationGuard};
@@ -211,7 +211,7 @@ fn to_writable_marker(due: &PendingTxnMarker) -> WritableTxnMarker {
 }
 
 /// Returns the results by producer id and partition.
-fn error_codes(response: WriteTxnMarkersResponse) -> BTreeMap<(i64, TopicPartition), ErrorCode> {
+fn error_codes(response: WriteTxnMarkersResponse) -> BTreeMap<(ProducerId, TopicPartition), ErrorCode> {
     let mut codes = BTreeMap::new();
     for marker in response.markers {
         for topic in marker.topics {

@@ -13,6 +13,13 @@ use strandline_protocol::ErrorCode;
 
 use crate::peers::controller_channel::ControllerChannel;
 
+/// A recent failure to create a topic.
+#[derive(Debug)]
+pub(crate) struct TopicCreationFailure {
+    pub(crate) topic: String,
+    pub(crate) reason: String,
+}
+
 /// Creates topics in the background, and tracks running and failed attempts.
 #[derive(Debug)]
 pub(crate) struct StreamsTopicCreator {
@@ -32,8 +39,8 @@ impl StreamsTopicCreator {
     }
 
     /// Starts creating topics, skipping any whose creation is in progress or failed within the last `backoff`. Returns
-    /// those recent failures as (topic, reason).
-    pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<(String, String)> {
+    /// those recent failures.
+    pub(crate) fn create(self: &Arc<Self>, topics: Vec<CreateTopic>, backoff: Duration) -> Vec<TopicCreationFailure> {
         let now = self.controller_channel.node.socket_clock.monotonic();
         let mut failures = Vec::new();
         let mut to_create = Vec::new();
@@ -45,7 +52,9 @@ impl StreamsTopicCreator {
             for topic in topics {
                 match attempts.get(&topic.name) {
                     Some(TopicCreationAttempt::Running) => {}
-                    Some(TopicCreationAttempt::Failed { reason, .. }) => failures.push((topic.name, reason.clone())),
+                    Some(TopicCreationAttempt::Failed { reason, .. }) => {
+                        failures.push(TopicCreationFailure { topic: topic.name, reason: reason.clone() })
+                    }
                     None => {
                         attempts.insert(topic.name.clone(), TopicCreationAttempt::Running);
                         to_create.push(topic);

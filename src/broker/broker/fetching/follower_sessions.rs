@@ -77,6 +77,15 @@ pub(crate) struct FollowerFetchContext {
     next_epoch: i32,
 }
 
+/// What a response contained for one partition.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ExaminedPartition {
+    /// `None` after an error.
+    pub(crate) sent_offsets: Option<LastFetchResponseOffsets>,
+    /// When the partition is due next.
+    pub(crate) priority: PartitionFetchPriority,
+}
+
 /// The new or changed partitions that a request lists, each with its lookup result.
 pub(crate) type FollowerFetchPartitions = Vec<(PartitionKey, PartitionFetchTarget, Result<Arc<Partition>, ErrorCode>)>;
 
@@ -199,12 +208,8 @@ impl FollowerFetchContext {
         }
     }
 
-    /// Records what the response contained, and which partitions are due with the next request. For each examined
-    /// partition, `replies` contains the offsets sent (`None` after an error) and when the partition is due next.
-    pub(crate) fn record_response(
-        &self,
-        replies: &HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), impl BuildHasher>,
-    ) {
+    /// Records what the response contained, and which partitions are due with the next request.
+    pub(crate) fn record_response(&self, replies: &HashMap<PartitionKey, ExaminedPartition, impl BuildHasher>) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             // The next request will examine all these partitions again.
@@ -216,9 +221,9 @@ impl FollowerFetchContext {
         for slot in examined {
             let Some(entry) = session.entries[slot].as_mut() else { continue };
             let priority = match replies.get(&entry.key) {
-                Some((offsets, priority)) => {
-                    entry.target.last_sent = offsets.or(entry.target.last_sent);
-                    *priority
+                Some(reply) => {
+                    entry.target.last_sent = reply.sent_offsets.or(entry.target.last_sent);
+                    reply.priority
                 }
                 None => PartitionFetchPriority::Due,
             };
@@ -391,8 +396,13 @@ mod tests {
         fetch_context.examine_partitions(|entry| {
             entry.begin();
             examined.push((entry.key.1, entry.target.fetch_offset));
-            replies
-                .insert(entry.key, (Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }), next));
+            replies.insert(
+                entry.key,
+                ExaminedPartition {
+                    sent_offsets: Some(LastFetchResponseOffsets { high_watermark: 0, log_start_offset: 0 }),
+                    priority: next,
+                },
+            );
         });
         fetch_context.record_response(&replies);
         examined
@@ -431,7 +441,7 @@ mod tests {
         first.examine_partitions(|entry| {
             // The response had space for only one partition.
             let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
-            replies.insert(entry.key, (None, next));
+            replies.insert(entry.key, ExaminedPartition { sent_offsets: None, priority: next });
         });
         first.record_response(&replies);
         let second = sessions.next_context(first.session_id, 1, named(&partitions[..1], 5), &[], NOW).unwrap();

@@ -95,8 +95,9 @@ pub(super) async fn handle(
             }
 
             // Broker id -1 means that no slow broker is handing over its partitions.
-            let (slow_broker_id, handover_offset) =
-                active_controller.slow_brokers.current_handover().unwrap_or((-1, 0));
+            let handover = active_controller.slow_brokers.current_handover();
+            let slow_broker_id = handover.map_or(-1, |handover| handover.broker_id);
+            let handover_offset = handover.map_or(0, |handover| handover.metadata_offset);
             let response = respond(status, active_controller.cluster_time(), repairs);
             let metadata_offset = active_controller.metadata.published_offset();
             // A nonzero offset tells this broker to make its clients refresh their metadata after another broker's

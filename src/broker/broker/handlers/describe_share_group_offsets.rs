@@ -127,7 +127,7 @@ async fn describe_partition(
     key: SharePartitionKey,
 ) -> DescribeShareGroupOffsetsResponsePartition {
     match progress(groups, context.component(), &key).await {
-        Ok((start_offset, leader_epoch, lag)) => DescribeShareGroupOffsetsResponsePartition {
+        Ok(SharePartitionProgress { start_offset, leader_epoch, lag }) => DescribeShareGroupOffsetsResponsePartition {
             start_offset,
             leader_epoch,
             lag,
@@ -164,13 +164,12 @@ fn count(
         let led = topic.partitions.iter().copied().filter(|index| leader(*index) == Some(shares.node.id));
 
         let partitions = led.map(|partition| {
-            let (locked, given_up) =
-                shares.counts(&SharePartitionKey { group_id: group_id.to_string(), topic_id, partition });
+            let counts = shares.counts(&SharePartitionKey { group_id: group_id.to_string(), topic_id, partition });
             DescribeShareGroupOffsetsResponsePartition {
                 partition_index: partition,
                 start_offset: -1,
-                locked,
-                given_up,
+                locked: counts.locked,
+                given_up: counts.given_up,
                 ..Default::default()
             }
         });
@@ -181,12 +180,18 @@ fn count(
     DescribeShareGroupOffsetsResponseGroup { group_id, topics, ..Default::default() }
 }
 
-/// Returns a share partition's start offset, leader epoch and lag.
+struct SharePartitionProgress {
+    start_offset: i64,
+    leader_epoch: i32,
+    /// The number of records left to deliver, or -1 if it is unknown.
+    lag: i64,
+}
+
 async fn progress(
     groups: &GroupCoordinator,
     states: &ShareStatePersister,
     key: &SharePartitionKey,
-) -> Result<(i64, i32, i64), ErrorCode> {
+) -> Result<SharePartitionProgress, ErrorCode> {
     let max_attempts = 5;
     let summary = states.with_retries(max_attempts, || states.summary(key)).await?;
     let end = groups.share_rpcs.offset_at(key.topic_id, key.partition, LATEST).await;
@@ -199,5 +204,5 @@ async fn progress(
         }
         _ => -1,
     };
-    Ok((summary.start_offset, summary.leader_epoch.max(0), lag))
+    Ok(SharePartitionProgress { start_offset: summary.start_offset, leader_epoch: summary.leader_epoch.max(0), lag })
 }

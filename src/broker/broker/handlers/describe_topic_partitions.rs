@@ -66,7 +66,7 @@ pub(super) async fn handle(
 
         let found =
             metadata.read(|image| image.topic(&name).map(|topic| describe(image, topic, first_index, remaining)));
-        let Some((mut topic, has_more)) = found else {
+        let Some(TopicPage { mut topic, has_more }) = found else {
             topics.push(topic_error(name, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
             continue;
         };
@@ -92,13 +92,14 @@ fn topic_error(name: Str, error_code: ErrorCode) -> DescribeTopicPartitionsRespo
     }
 }
 
-/// Returns at most `limit` partitions of a topic, starting at `first_index`, and whether there are more.
-fn describe(
-    image: &MetadataImage,
-    topic: &TopicImage,
-    first_index: i32,
-    limit: i32,
-) -> (DescribeTopicPartitionsResponseTopic, bool) {
+/// The partitions of a topic that fit in one response.
+struct TopicPage {
+    topic: DescribeTopicPartitionsResponseTopic,
+    has_more: bool,
+}
+
+/// Returns at most `limit` partitions of a topic, starting at `first_index`.
+fn describe(image: &MetadataImage, topic: &TopicImage, first_index: i32, limit: i32) -> TopicPage {
     let is_live = |id: NodeId| image.broker(id).is_some_and(|broker| !broker.fenced);
     let partitions = (0..).zip(&topic.partitions).skip(first_index as usize).take(limit as usize);
     let partitions: Vec<_> = partitions
@@ -123,5 +124,5 @@ fn describe(
         partitions,
         ..Default::default()
     };
-    (described, has_more)
+    TopicPage { topic: described, has_more }
 }

@@ -20,9 +20,9 @@ use strandline_replica::{FetchRequestReplicaState, PartitionReadParams};
 use super::fetch::{add_leader_hint, partition_data, refuse, response_offsets};
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::fetching::config::FetchConfig;
-use crate::fetching::fetch_session::{FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget};
+use crate::fetching::fetch_session::{FetchTopicKey, PartitionFetchTarget};
 use crate::fetching::follower_sessions::{
-    FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition,
+    ExaminedPartition, FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition,
     PartitionFetchPriority, PartitionKey,
 };
 use crate::fetching::long_poll::{self, DelayedFetch};
@@ -110,20 +110,26 @@ async fn find_listed_partitions(partitions: &LocalPartitions, request: &FetchReq
     requested
 }
 
+/// The bytes read from one partition, and its topic's counters.
+struct ReplicatedBytes {
+    counters: Arc<TopicTrafficCounters>,
+    bytes: usize,
+}
+
 /// The result of one pass over the partitions that need to be examined.
 #[derive(Default)]
 struct FollowerReadResults {
     /// The partitions to include in the response.
     replies: Vec<(PartitionFetchTarget, PartitionData)>,
-    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), RandomState>,
+    examined: HashMap<PartitionKey, ExaminedPartition, RandomState>,
     bytes: usize,
     /// Whether the response must be sent now, even if it is smaller than `min_bytes`.
     is_due: bool,
     /// Whether there is a new high watermark or log start offset.
     has_updates: bool,
     throttling: FetchThrottle,
-    /// The bytes read from each partition with its topic's counters, if the broker has metrics enabled.
-    traffic: Vec<(Arc<TopicTrafficCounters>, usize)>,
+    /// Empty unless the broker has metrics enabled.
+    traffic: Vec<ReplicatedBytes>,
 }
 
 impl long_poll::DelayedFetchProgress for FollowerReadResults {
@@ -219,7 +225,9 @@ fn examine_partition(
         Ok(partition) => partition,
         Err(code) => {
             results.is_due = true;
-            results.examined.insert(entry.key, (None, PartitionFetchPriority::Due));
+            results
+                .examined
+                .insert(entry.key, ExaminedPartition { sent_offsets: None, priority: PartitionFetchPriority::Due });
             let data = PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) };
             return results.replies.push((target.clone(), data));
         }
@@ -255,7 +263,7 @@ fn examine_partition(
     if bytes > 0
         && let Some(traffic) = partition.traffic()
     {
-        results.traffic.push((traffic.clone(), bytes));
+        results.traffic.push(ReplicatedBytes { counters: traffic.clone(), bytes });
     }
     results.is_due |= has_failed || (has_more && !is_withheld);
     // A new high watermark alone is no reason to respond to a throttled follower.
@@ -269,7 +277,9 @@ fn examine_partition(
         0 => PartitionFetchPriority::Idle,
         _ => PartitionFetchPriority::DueLast,
     };
-    results.examined.insert(entry.key, ((!has_failed).then_some(current_offsets), priority));
+    results
+        .examined
+        .insert(entry.key, ExaminedPartition { sent_offsets: (!has_failed).then_some(current_offsets), priority });
     if has_failed || bytes > 0 || target.last_sent != Some(current_offsets) {
         results.replies.push((target.clone(), data));
     }
@@ -283,8 +293,8 @@ fn respond(
 ) -> FetchResponse {
     fetch_context.record_response(&results.examined);
     results.throttling.charge_quota(partitions);
-    for (traffic, bytes) in &results.traffic {
-        traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
+    for ReplicatedBytes { counters, bytes } in &results.traffic {
+        counters.add(TopicCounterKind::ReplicationOut, *bytes as u64);
     }
 
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();

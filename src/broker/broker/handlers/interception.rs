@@ -18,6 +18,7 @@ use strandline_protocol::{
 
 use super::parts::without_size;
 use super::{api_versions, decode_any, execute, to_response_action};
+use crate::request_faults::TriggeredFault;
 use crate::request_log::RequestLogEntryId;
 use crate::{
     Broker, Connection, KafkaRelease, Listener, RequestLogEntry, ResponseAction, ResponseActionFuture, TransportFault,
@@ -55,11 +56,11 @@ fn intercept(broker: &Arc<Broker>, connection: &Arc<Connection>, frame: &Bytes) 
         connection: connection.id,
         client_id: client_id.to_owned(),
         api: api as i16,
-        fault: fault.map(|(_, interruption)| interruption.name().to_owned()),
+        fault: fault.map(|fault| fault.effect.name().to_owned()),
         ..requested
     });
 
-    if let Some((id, TransportFault::HoldRequest | TransportFault::DelayRequest(_))) = fault {
+    if let Some(TriggeredFault { id, effect: TransportFault::HoldRequest | TransportFault::DelayRequest(_) }) = fault {
         connection.was_held.store(true, Ordering::Relaxed);
         broker.request_faults().mark_applied(id);
     }
@@ -88,7 +89,7 @@ struct InterceptedRequest {
     header: RequestHeader,
     entry: Option<RequestLogEntryId>,
     /// The fault to inject. Taken once the request has been executed.
-    fault: Option<(u64, TransportFault)>,
+    fault: Option<TriggeredFault<TransportFault>>,
 }
 
 impl InterceptedRequest {
@@ -116,10 +117,10 @@ impl InterceptedRequest {
 
         self.record(&reply);
         match self.take_fault() {
-            Some((_, TransportFault::LoseResponse)) => {
+            Some(TriggeredFault { effect: TransportFault::LoseResponse, .. }) => {
                 ResponseAction::Close(format!("an injected fault loses the response to {}", self.header.api_key))
             }
-            Some((id, TransportFault::HoldResponse)) => {
+            Some(TriggeredFault { id, effect: TransportFault::HoldResponse }) => {
                 let ended = broker.node.shutdown.unless_begun(broker.request_faults().until_ended(id)).await;
                 ended.map_or_else(stopping, |()| reply)
             }
@@ -131,8 +132,8 @@ impl InterceptedRequest {
     async fn until_released(&self) {
         let faults = self.broker.request_faults();
         match self.fault {
-            Some((id, TransportFault::HoldRequest)) => faults.until_ended(id).await,
-            Some((id, TransportFault::DelayRequest(delay))) => tokio::select! {
+            Some(TriggeredFault { id, effect: TransportFault::HoldRequest }) => faults.until_ended(id).await,
+            Some(TriggeredFault { id, effect: TransportFault::DelayRequest(delay) }) => tokio::select! {
                 () = faults.until_ended(id) => {}
                 () = self.broker.node.socket_clock.sleep(delay) => {}
             },
@@ -181,9 +182,10 @@ impl InterceptedRequest {
     }
 
     /// Takes the fault. A fault that holds or drops the response is marked as applied by this call.
-    fn take_fault(&mut self) -> Option<(u64, TransportFault)> {
+    fn take_fault(&mut self) -> Option<TriggeredFault<TransportFault>> {
         let fault = self.fault.take();
-        if let Some((id, TransportFault::HoldResponse | TransportFault::LoseResponse)) = fault {
+        if let Some(TriggeredFault { id, effect: TransportFault::HoldResponse | TransportFault::LoseResponse }) = fault
+        {
             self.broker.request_faults().mark_applied(id);
         }
         fault

@@ -182,10 +182,10 @@ async fn upload_position(
 
     let copied = remote_segments.copied_to(partition, deadline).await?;
     if timestamp == LATEST_TIERED {
-        return Ok(copied.map(|(end, leader_epoch)| position(end - 1, leader_epoch)));
+        return Ok(copied.map(|end| position(end.end_offset - 1, end.last_leader_epoch)));
     }
 
-    let pending = copied.map_or(0, |(end, _)| end).max(partition.log_start_offset());
+    let pending = copied.map_or(0, |end| end.end_offset).max(partition.log_start_offset());
     Ok(Some(position_in(partition, pending)))
 }
 

@@ -95,7 +95,7 @@ fn known_partitions(
     topic: &OffsetCommitRequestTopic,
     by_id: bool,
 ) -> (TopicOffsetCommit, OffsetCommitResponseTopic) {
-    let (name, topic_id, topic_error) = resolve(groups, topic, by_id);
+    let ResolvedTopic { name, topic_id, error: topic_error } = resolve(groups, topic, by_id);
     let mut committed = TopicOffsetCommit { name, topic_id, partitions: Vec::new() };
     let mut partitions = Vec::with_capacity(topic.partitions.len());
 
@@ -120,20 +120,27 @@ fn known_partitions(
     (committed, OffsetCommitResponseTopic { name: topic.name.clone(), topic_id: topic.topic_id, partitions })
 }
 
-/// Returns the name and id of a topic, and the error if there is no such topic.
-fn resolve(
-    groups: &GroupCoordinator,
-    topic: &OffsetCommitRequestTopic,
-    by_id: bool,
-) -> (String, Uuid, Option<ErrorCode>) {
+struct ResolvedTopic {
+    name: String,
+    topic_id: Uuid,
+    /// Set if the topic was requested by an unknown ID.
+    error: Option<ErrorCode>,
+}
+
+/// Looks up the name or the ID of a topic, whichever the request lacks.
+fn resolve(groups: &GroupCoordinator, topic: &OffsetCommitRequestTopic, by_id: bool) -> ResolvedTopic {
     groups.metadata.read(|image| {
         if by_id {
             return match image.topic_by_id(topic.topic_id) {
-                Some(found) => (found.name.clone(), found.id, None),
-                None => (String::new(), topic.topic_id, Some(ErrorCode::UNKNOWN_TOPIC_ID)),
+                Some(found) => ResolvedTopic { name: found.name.clone(), topic_id: found.id, error: None },
+                None => ResolvedTopic {
+                    name: String::new(),
+                    topic_id: topic.topic_id,
+                    error: Some(ErrorCode::UNKNOWN_TOPIC_ID),
+                },
             };
         }
         let id = image.topic(&topic.name).map_or(Uuid::ZERO, |found| found.id);
-        (topic.name.to_string(), id, None)
+        ResolvedTopic { name: topic.name.to_string(), topic_id: id, error: None }
     })
 }

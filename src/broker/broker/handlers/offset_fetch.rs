@@ -80,7 +80,7 @@ async fn one_group(
 fn legacy_response_topic(offsets: StableTopicOffsets) -> OffsetFetchResponseTopic {
     let (name, partitions) = offsets;
     let partitions = partitions.into_iter().map(|(partition_index, offset)| {
-        let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
+        let ResponseFields { committed_offset, committed_leader_epoch, metadata, error_code } = response_fields(offset);
         OffsetFetchResponsePartition { partition_index, committed_offset, committed_leader_epoch, metadata, error_code }
     });
     OffsetFetchResponseTopic { name: Str::from(name), partitions: partitions.collect() }
@@ -182,7 +182,7 @@ fn response_topic(
     };
 
     let partitions = partitions.into_iter().map(|(partition_index, offset)| {
-        let (committed_offset, committed_leader_epoch, metadata, error_code) = response_fields(offset);
+        let ResponseFields { committed_offset, committed_leader_epoch, metadata, error_code } = response_fields(offset);
         OffsetFetchResponsePartitions {
             partition_index,
             committed_offset,
@@ -217,11 +217,29 @@ fn fetch(
     shard.fetch_offsets(group_id, topics).into_iter().map(stable).collect()
 }
 
-/// Returns the offset, leader epoch, metadata and error code for the response.
-fn response_fields(offset: StableCommittedOffset) -> (i64, i32, Option<Str>, ErrorCode) {
+/// The fields of a partition that all response versions share.
+struct ResponseFields {
+    committed_offset: i64,
+    committed_leader_epoch: i32,
+    metadata: Option<Str>,
+    error_code: ErrorCode,
+}
+
+fn response_fields(offset: StableCommittedOffset) -> ResponseFields {
+    let without_offset = |error_code| ResponseFields {
+        committed_offset: -1,
+        committed_leader_epoch: -1,
+        metadata: Some(Str::default()),
+        error_code,
+    };
     match offset {
-        Ok(Some(offset)) => (offset.offset, offset.leader_epoch, Some(Str::from(offset.metadata)), ErrorCode::NONE),
-        Ok(None) => (-1, -1, Some(Str::default()), ErrorCode::NONE),
-        Err(code) => (-1, -1, Some(Str::default()), code),
+        Ok(Some(offset)) => ResponseFields {
+            committed_offset: offset.offset,
+            committed_leader_epoch: offset.leader_epoch,
+            metadata: Some(Str::from(offset.metadata)),
+            error_code: ErrorCode::NONE,
+        },
+        Ok(None) => without_offset(ErrorCode::NONE),
+        Err(code) => without_offset(code),
     }
 }

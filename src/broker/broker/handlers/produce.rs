@@ -209,7 +209,7 @@ impl ProduceRequestAppender<'_> {
     /// Appends or rejects one partition's batch, and records the result for the batch's successors.
     async fn append(&mut self, topic_name: &Str, topic_id: Uuid, data: PartitionProduceData) -> AppendOutcome {
         let topic = resolve_topic(self.context, topic_name, topic_id);
-        let requested = (topic_name.clone(), topic_id, data.index);
+        let requested = ProducePartitionKey { topic_name: topic_name.clone(), topic_id, index: data.index };
         let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
         let sequence = first_batch.and_then(|batch| ProducerSequenceRange::from_batch(&batch));
         self.context.connection.usage.note_batch(sequence.is_some());
@@ -238,7 +238,7 @@ impl ProduceRequestAppender<'_> {
             CoalescedAppendAction::AlreadyAppended(appended) => Some(appended),
             // After a rejection, each batch must be checked for an inherited error.
             CoalescedAppendAction::AppendCoalesced(batches) if !self.rejected_batches.contains(requested) => {
-                let (_, _, index) = requested;
+                let index = &requested.index;
                 let results = append_coalesced(self.partitions, topic, *index, self.acks, &batches).await;
                 burst.lock().store_results(requested, results)
             }
@@ -291,7 +291,9 @@ fn coalescible_batches(context: &RequestContext, request: &ProduceRequest) -> Op
             }
             let has_transactional_id = false;
             let batch = single_batch(data.records.clone()?, has_transactional_id).ok()?;
-            batches.push(((topic.name.clone(), topic.topic_id, data.index), batch));
+            let key =
+                ProducePartitionKey { topic_name: topic.name.clone(), topic_id: topic.topic_id, index: data.index };
+            batches.push((key, batch));
         }
     }
 

@@ -19,6 +19,7 @@ use strandline_protocol::{
 
 use super::parts::without_size;
 use super::{decode_any, encode_reply, permissions, route, to_response_action};
+use crate::request_faults::TriggeredFault;
 use crate::{Broker, Connection, Listener, ResponseAction, ResponseActionFuture};
 
 pub use one_topic::can_be_refused_for_a_topic;
@@ -39,7 +40,9 @@ pub(super) fn fault_response(
     }
 
     let client_id = header.client_id.as_deref().unwrap_or_default();
-    let Some((id, code)) = broker.request_faults().take_request_error(header.api_key, client_id) else {
+    let Some(TriggeredFault { id, effect: code }) =
+        broker.request_faults().take_request_error(header.api_key, client_id)
+    else {
         return one_topic::fault_response(broker, connection, &header, frame);
     };
 

@@ -23,7 +23,7 @@ use strandline_protocol::messages::share_acknowledge::{
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
-use super::share_requests::{ShareAcknowledgeResult, acknowledge, check, leader};
+use super::share_requests::{ShareAcknowledgeResult, ShareMemberIds, acknowledge, check, leader};
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::AdvertisedEndpoint;
 use crate::shares::SharePartitionManager;
@@ -33,10 +33,11 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ShareAcknowledgeRequest,
 ) -> ApiHandlerOutcome<ShareAcknowledgeResponse> {
-    let (group_id, member_id) = match check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
-        Ok(ids) => ids,
-        Err((code, reason)) => return refuse(code, reason),
-    };
+    let ShareMemberIds { group_id, member_id } =
+        match check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
+            Ok(ids) => ids,
+            Err((code, reason)) => return refuse(code, reason),
+        };
 
     let epoch = request.share_session_epoch;
     if let Err(code) = shares.sessions.acknowledge(&group_id, &member_id, epoch) {

@@ -43,10 +43,11 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ShareFetchRequest,
 ) -> ApiHandlerOutcome<ShareFetchResponse> {
-    let (group_id, member_id) = match shared::check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
-        Ok(ids) => ids,
-        Err((code, reason)) => return refuse(code, reason),
-    };
+    let shared::ShareMemberIds { group_id, member_id } =
+        match shared::check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
+            Ok(ids) => ids,
+            Err((code, reason)) => return refuse(code, reason),
+        };
 
     let limits = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms];
     if request.is_renew_ack && limits != [0; 4] {

@@ -28,6 +28,12 @@ pub(super) struct ShareAcknowledgeResult {
     pub(super) result: Result<(), ErrorCode>,
 }
 
+/// The validated IDs in a share request.
+pub(super) struct ShareMemberIds {
+    pub(super) group_id: String,
+    pub(super) member_id: String,
+}
+
 /// Validates a request's group id and member id, and returns them.
 ///
 /// # Errors
@@ -36,7 +42,7 @@ pub(super) fn check(
     context: &RequestContext,
     group_id: Option<&Str>,
     member_id: Option<&Str>,
-) -> Result<(String, String), (ErrorCode, &'static str)> {
+) -> Result<ShareMemberIds, (ErrorCode, &'static str)> {
     let group_id =
         group_id.filter(|id| !id.is_empty()).ok_or((ErrorCode::INVALID_REQUEST, "Invalid group id in the request."))?;
     if !context.authorize(Operation::Read, AuthorizerResource::group(group_id)) {
@@ -45,7 +51,7 @@ pub(super) fn check(
 
     let member_id = member_id.filter(|id| (1..=MAX_MEMBER_ID_LEN).contains(&id.len()));
     let member_id = member_id.ok_or((ErrorCode::INVALID_REQUEST, "Invalid member id in the request."))?;
-    Ok((group_id.to_string(), member_id.to_string()))
+    Ok(ShareMemberIds { group_id: group_id.to_string(), member_id: member_id.to_string() })
 }
 
 /// Returns whether the client may read a topic. An unknown topic id passes, because it gets its own error.

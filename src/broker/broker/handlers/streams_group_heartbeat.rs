@@ -202,7 +202,8 @@ fn create_missing(groups: &GroupCoordinator, context: &RequestContext, reply: &m
         let backoff =
             Duration::from_millis(u64::try_from(reply.interval_ms).unwrap_or(0)).max(Duration::from_secs(5)) * 2;
         let failures = groups.streams_topic_creator.create(topics.collect(), backoff);
-        let failures: Vec<String> = failures.iter().map(|(name, reason)| format!("{name} ({reason})")).collect();
+        let failures: Vec<String> =
+            failures.iter().map(|failure| format!("{} ({})", failure.topic, failure.reason)).collect();
         if failures.is_empty() {
             return;
         }

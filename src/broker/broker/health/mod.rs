@@ -17,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::ids::NodeId;
 use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_controller::VoterContact;
@@ -35,7 +34,7 @@ use crate::timers::BrokerTimers;
 use crate::{Broker, disk};
 use catch_up::CatchUpState;
 pub(crate) use controllers::collect_controller_health;
-use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause};
+use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause, SilentLeader};
 use strays::StrayDirectories;
 
 /// The number of checks between listings of the log directory.
@@ -212,9 +211,8 @@ impl HealthMonitor {
         }
     }
 
-    /// Returns the active leaders that have not responded to this broker for longer than a session timeout, each with
-    /// the duration in milliseconds.
-    fn silent_leaders(&self) -> Vec<(NodeId, i64)> {
+    /// Returns the active leaders that have not responded to this broker for longer than a session timeout.
+    fn silent_leaders(&self) -> Vec<SilentLeader> {
         let LocalPartitions { node, metadata, replicas, .. } = &*self.partitions;
         let values = node.values();
         let max_silence_ms = millis(2 * max_age(&values)) + values.get(key::REPLICA_FETCH_WAIT_MAX_MS);
@@ -224,7 +222,7 @@ impl HealthMonitor {
             if millis(silence) > max_silence_ms
                 && metadata.read(|image| image.broker(leader).is_some_and(BrokerImage::is_active))
             {
-                silent.push((leader, millis(silence)));
+                silent.push(SilentLeader { id: leader, silence_ms: millis(silence) });
             }
         }
         silent

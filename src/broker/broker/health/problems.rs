@@ -114,6 +114,13 @@ pub(super) enum ClusterMembershipStatus {
     Stopping,
 }
 
+/// An active leader that does not respond to this node's fetches.
+#[derive(Debug)]
+pub(super) struct SilentLeader {
+    pub(super) id: NodeId,
+    pub(super) silence_ms: i64,
+}
+
 /// The inputs to the health checks that are not part of the status sent to clients.
 #[derive(Debug)]
 pub(super) struct HealthCheckContext {
@@ -146,8 +153,7 @@ pub(super) struct HealthCheckContext {
     pub(super) unreadable_certificate: Option<String>,
     /// Why clients or other nodes may reject the certificates in use.
     pub(super) refused_certificate: Option<String>,
-    /// The active leaders that do not respond to this node's fetches, each with the duration in milliseconds.
-    pub(super) silent_leaders: Vec<(NodeId, i64)>,
+    pub(super) silent_leaders: Vec<SilentLeader>,
 }
 
 /// Returns the problems of a node. Causes come before their effects, and severe problems before warnings.
@@ -321,7 +327,7 @@ fn silent_voters(node_health: &NodeHealth, max_age: i64) -> Option<String> {
 
 fn cut_links(id: NodeId, context: &HealthCheckContext) -> String {
     let mut links = Vec::new();
-    for (leader, silence_ms) in &context.silent_leaders {
+    for SilentLeader { id: leader, silence_ms } in &context.silent_leaders {
         links.push(format!("broker {id} has had no response from broker {leader} for {} s", silence_ms / 1000));
     }
     format!("{}, although both are active: check the network between them", links.join(", and "))

@@ -10,13 +10,19 @@ use strandline_replica::ReplicaManager;
 /// The maximum number of directories of each kind that a message names.
 const MAX_NAMED: usize = 10;
 
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct RenamedDir {
+    name: String,
+    original_name: String,
+}
+
 /// The stray directories in a data directory, by name.
 #[derive(Debug, Clone, Default)]
 pub(super) struct StrayDirectories {
     /// The logs that belong to no partition.
     pub(super) removable: Vec<String>,
-    /// The directories that contain user files, each paired with its original name.
-    renamed: Vec<(String, String)>,
+    /// The directories that contain user files.
+    renamed: Vec<RenamedDir>,
     /// Whether the pattern `*-stray` also matches something that must not be deleted.
     has_other_matches: bool,
 }
@@ -43,7 +49,7 @@ impl StrayDirectories {
             let has_only_log_files = matches!(ownership::first_foreign(fs, &path, &ownership::is_log_entry), Ok(None));
 
             if !logs.contains(&path) || !has_only_log_files {
-                strays.renamed.push((entry.name.clone(), original.to_owned()));
+                strays.renamed.push(RenamedDir { name: entry.name.clone(), original_name: original.to_owned() });
             } else if unneeded_logs.contains(&path) {
                 strays.removable.push(entry.name.clone());
             }
@@ -74,7 +80,9 @@ impl StrayDirectories {
         }
 
         if !self.renamed.is_empty() {
-            let paths = list(self.renamed.iter().map(|(name, original)| format!("{dir}/{name} (was {original})")));
+            let paths = list(
+                self.renamed.iter().map(|renamed| format!("{dir}/{} (was {})", renamed.name, renamed.original_name)),
+            );
             messages.push(format!(
                 "node {id} has renamed directories that may contain your own files: {paths}. Restore their original \
                  names, or move them out of the data directory"

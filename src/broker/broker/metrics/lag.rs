@@ -42,6 +42,12 @@ pub(crate) struct GroupLags {
     now: Timestamp,
 }
 
+/// An incomplete search for the first unread record after a committed offset.
+struct PendingSearch {
+    committed: Offset,
+    resume_at: Offset,
+}
+
 /// A partition with committed offsets.
 #[derive(Debug)]
 struct PartitionCommittedOffsets {
@@ -85,15 +91,29 @@ impl GroupLags {
 }
 
 impl PartitionCommittedOffsets {
-    /// Returns each committed offset whose search is incomplete, with the offset at which the search resumes.
-    fn pending_searches(&self) -> Vec<(Offset, Offset)> {
+    fn pending_searches(&self) -> Vec<PendingSearch> {
         let end = self.high_watermark.unwrap_or(0);
         let missing = self.oldest_unconsumed.iter().filter_map(|(committed, unread)| match unread {
-            OldestUnconsumedRecord::NothingBefore(offset) if *offset < end => Some((*committed, *offset)),
+            OldestUnconsumedRecord::NothingBefore(offset) if *offset < end => {
+                Some(PendingSearch { committed: *committed, resume_at: *offset })
+            }
             _ => None,
         });
         missing.collect()
     }
+}
+
+struct BatchToFetch<'a> {
+    id: &'a TopicPartition,
+    topic_id: Uuid,
+    offset: Offset,
+}
+
+/// The result of resuming a search at `offset` on a partition's leader.
+struct FetchedSearchResult {
+    id: TopicPartition,
+    offset: Offset,
+    unread: OldestUnconsumedRecord,
 }
 
 /// Computes consumer group lag.
@@ -204,8 +224,8 @@ impl GroupLagCalculator<'_> {
             let Ok(partition) = self.partitions.find(&id.topic, id.partition).await else { continue };
             let log = partition.log_reader();
             let end = progress.high_watermark.unwrap_or(0);
-            for (committed, offset) in missing {
-                let offset = offset.max(partition.local_log_start_offset());
+            for PendingSearch { committed, resume_at } in missing {
+                let offset = resume_at.max(partition.local_log_start_offset());
                 // Without transactions, reading the first batch is enough.
                 for max_bytes in [0, MARKER_SEARCH_BYTES] {
                     let min_one_batch = true;
@@ -230,14 +250,14 @@ impl GroupLagCalculator<'_> {
 
     /// Fetches missing timestamps from the leaders of partitions that have no local replica.
     async fn fetch_remote_timestamps(&self, partitions: &mut HashMap<TopicPartition, PartitionCommittedOffsets>) {
-        let mut offsets_by_leader: BTreeMap<NodeId, Vec<(&TopicPartition, Uuid, Offset)>> = BTreeMap::new();
+        let mut offsets_by_leader: BTreeMap<NodeId, Vec<BatchToFetch<'_>>> = BTreeMap::new();
         for (id, progress) in partitions.iter().filter(|(_, progress)| !progress.is_local) {
             let leader_offsets = offsets_by_leader.entry(progress.leader).or_default();
             // Only one offset per partition, because a fetch can list each partition only once.
             if leader_offsets.len() < MAX_FETCHES
-                && let Some((_, offset)) = progress.pending_searches().first()
+                && let Some(search) = progress.pending_searches().first()
             {
-                leader_offsets.push((id, progress.topic_id, *offset));
+                leader_offsets.push(BatchToFetch { id, topic_id: progress.topic_id, offset: search.resume_at });
             }
         }
 
@@ -245,7 +265,7 @@ impl GroupLagCalculator<'_> {
         let requests = offsets_by_leader.into_iter().map(|(leader, offsets)| self.fetch_batches(leader, offsets));
         let results: Vec<_> = join_all(requests).await.into_iter().flatten().collect();
 
-        for (id, offset, unread) in results {
+        for FetchedSearchResult { id, offset, unread } in results {
             let Some(progress) = partitions.get_mut(&id) else { continue };
             for cached in progress.oldest_unconsumed.values_mut() {
                 // Update every committed offset whose search was to resume at the fetched offset.
@@ -257,12 +277,8 @@ impl GroupLagCalculator<'_> {
     }
 
     /// Returns the first unread record at each offset, for as many batches as fit in one response.
-    async fn fetch_batches(
-        &self,
-        leader: NodeId,
-        wanted: Vec<(&TopicPartition, Uuid, Offset)>,
-    ) -> Vec<(TopicPartition, Offset, OldestUnconsumedRecord)> {
-        let topics = wanted.iter().map(|(id, topic_id, offset)| {
+    async fn fetch_batches(&self, leader: NodeId, wanted: Vec<BatchToFetch<'_>>) -> Vec<FetchedSearchResult> {
+        let topics = wanted.iter().map(|BatchToFetch { id, topic_id, offset }| {
             let partition = FetchPartition {
                 partition: id.partition,
                 fetch_offset: *offset,
@@ -278,13 +294,13 @@ impl GroupLagCalculator<'_> {
         for topic in &response.responses {
             for partition in &topic.partitions {
                 // The response identifies the topic by id, or by name in older versions.
-                let requested = wanted.iter().find(|(id, topic_id, _)| {
+                let requested = wanted.iter().find(|BatchToFetch { id, topic_id, .. }| {
                     id.partition == partition.partition_index
                         && (*topic_id == topic.topic_id || *id.topic == *topic.topic)
                 });
-                let Some((id, _, offset)) = requested else { continue };
+                let Some(&BatchToFetch { id, offset, .. }) = requested else { continue };
                 let records = partition.records.as_ref().map_or(&[][..], |records| records);
-                times.push(((*id).clone(), *offset, first_unread(records, *offset)));
+                times.push(FetchedSearchResult { id: id.clone(), offset, unread: first_unread(records, offset) });
             }
         }
         times

@@ -11,14 +11,19 @@ use strandline_metrics::table::Metric;
 
 use crate::partitions::LocalPartitions;
 
+struct MirrorLabels {
+    source_cluster_id: String,
+    state: String,
+}
+
 /// The topic metadata needed for metrics.
 struct TopicMetricsInput {
     name: String,
     /// `min.insync.replicas`
     min_isr: usize,
     partitions: Vec<PartitionMetricsInput>,
-    /// For a mirror topic, the source cluster id and the mirror state.
-    mirror: Option<(String, String)>,
+    /// Set for a mirror topic.
+    mirror: Option<MirrorLabels>,
 }
 
 /// The partition metadata needed for metrics.
@@ -50,7 +55,10 @@ impl TopicMetricsInput {
         let mirror = config(MIRROR_SOURCE.name()).zip(config(MIRROR_STATE.name()));
 
         TopicMetricsInput {
-            mirror: mirror.map(|(source, state)| (mirror::cluster_of(source).to_owned(), state.to_owned())),
+            mirror: mirror.map(|(source, state)| MirrorLabels {
+                source_cluster_id: mirror::cluster_of(source).to_owned(),
+                state: state.to_owned(),
+            }),
             name: topic.name.clone(),
             min_isr: usize::try_from(min_isr.unwrap_or(default_min_isr)).unwrap_or(0),
             partitions: topic.partitions.iter().map(partition_input).collect(),
@@ -123,8 +131,8 @@ impl LocalPartitions {
 
             if is_controller {
                 samples.add(Metric::TopicPartitions, &[&topic.name], topic.partitions.len());
-                if let Some((source, state)) = &topic.mirror {
-                    samples.add(Metric::MirrorTopic, &[&topic.name, source, state], 1);
+                if let Some(mirror) = &topic.mirror {
+                    samples.add(Metric::MirrorTopic, &[&topic.name, &mirror.source_cluster_id, &mirror.state], 1);
                 }
             }
         }

@@ -15,12 +15,17 @@ const MAX_CACHE_AGE: Duration = Duration::from_secs(5);
 /// How long a lookup of a known schema waits for a round.
 pub(super) const OPTIONAL_SYNC_TIMEOUT: Duration = Duration::from_millis(250);
 
+#[derive(Debug, Clone, Copy)]
+struct CompletedRound<T> {
+    number: u64,
+    result: T,
+}
+
 /// The state of a broker's synchronization rounds, which run one at a time. `T` is the result of a round.
 #[derive(Debug)]
 pub(super) struct SyncSchedule<T> {
     started_rounds: u64,
-    /// The number and the result of the last successful round.
-    last_success: Option<(u64, T)>,
+    last_success: Option<CompletedRound<T>>,
     last_start: Option<Duration>,
     /// When the first round since the last successful one started.
     pending_since: Option<Duration>,
@@ -46,7 +51,7 @@ impl<T: Copy> SyncSchedule<T> {
 
     /// Returns the result of `round` or of a later round, once one has succeeded.
     pub(super) fn result_since(&self, round: u64) -> Option<T> {
-        let (number, result) = self.last_success?;
+        let CompletedRound { number, result } = self.last_success?;
         (number >= round).then_some(result)
     }
 
@@ -64,7 +69,7 @@ impl<T: Copy> SyncSchedule<T> {
 
     /// Records that the round that started last has succeeded.
     pub(super) fn complete_round(&mut self, result: T) {
-        self.last_success = Some((self.started_rounds, result));
+        self.last_success = Some(CompletedRound { number: self.started_rounds, result });
         self.pending_since = None;
     }
 

@@ -25,12 +25,19 @@ impl ArchivedShareRecordCounts {
     }
 }
 
+/// The record counts of a share partition.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ShareRecordCounts {
+    pub(crate) locked: i64,
+    /// The records that were rejected, were dead-lettered or reached the delivery limit.
+    pub(crate) given_up: i64,
+}
+
 impl SharePartitionManager {
-    /// Returns a share partition's counts of locked and given-up (rejected, dead-lettered or at the delivery limit)
-    /// records.
-    pub(crate) fn counts(&self, key: &SharePartitionKey) -> (i64, i64) {
+    /// Returns a share partition's counts of locked and given-up records.
+    pub(crate) fn counts(&self, key: &SharePartitionKey) -> ShareRecordCounts {
         let locked = self.get_if_loaded(key).map_or(0, |led| led.locked_record_count());
-        (locked, self.given_up.0.lock().get(key).copied().unwrap_or(0))
+        ShareRecordCounts { locked, given_up: self.given_up.0.lock().get(key).copied().unwrap_or(0) }
     }
 
     /// Adds the counts of all share partitions to the metrics, and drops the counts of deleted topics.
@@ -45,7 +52,7 @@ impl SharePartitionManager {
                 continue;
             };
 
-            let (locked, given_up) = self.counts(&key);
+            let ShareRecordCounts { locked, given_up } = self.counts(&key);
             let labels: [&str; 3] = [&key.group_id, &topic, &key.partition.to_string()];
             samples.add(Metric::ShareLocked, &labels, locked);
             samples.add(Metric::ShareGivenUp, &labels, given_up);

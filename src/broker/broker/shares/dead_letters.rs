@@ -57,6 +57,12 @@ struct DeadLetterPartition {
     leader: NodeId,
 }
 
+struct DeadLetterBatch {
+    batch: Bytes,
+    /// The first offset of the range that is left for the next batch.
+    next_offset: Offset,
+}
+
 impl SharePartitionManager {
     /// Writes dead letters for a range of records. Retries until they are replicated or the group no longer has a
     /// dead-letter topic.
@@ -79,8 +85,9 @@ impl SharePartitionManager {
                 let letters =
                     DeadLetterRange { first: next, last: letters.last.min(next + batch_limit - 1), ..letters };
                 let originals = if should_copy { Some(self.read_originals(leader, next).await?) } else { None };
-                let (batch, end) = self.build_dead_letter_batch(leader, letters, originals)?;
-                batch_end = end;
+                let DeadLetterBatch { batch, next_offset } =
+                    self.build_dead_letter_batch(leader, letters, originals)?;
+                batch_end = next_offset;
                 self.produce(&target, batch).await.map_err(DeadLetterError::Failed)
             };
 
@@ -202,14 +209,13 @@ impl SharePartitionManager {
         Ok(fetched.records)
     }
 
-    /// Builds a batch from the start of the range, and returns it with the next offset to process. Keys and values are
-    /// copied from `originals`.
+    /// Builds a batch from the start of the range. Keys and values are copied from `originals`.
     fn build_dead_letter_batch(
         &self,
         leader: &SharePartitionLeader,
         letters: DeadLetterRange,
         originals: Option<Bytes>,
-    ) -> Result<(Bytes, Offset), DeadLetterError> {
+    ) -> Result<DeadLetterBatch, DeadLetterError> {
         let DeadLetterRange { first, last, delivery_count, is_rejected } = letters;
         let message =
             if is_rejected { "Offset rejected by client." } else { "Offset delivery count exceeded the threshold." };
@@ -264,7 +270,7 @@ impl SharePartitionManager {
         }
 
         let batch = builder.build().map_err(|_| DeadLetterError::Failed(ErrorCode::UNKNOWN_SERVER_ERROR))?;
-        Ok((batch, next_offset))
+        Ok(DeadLetterBatch { batch, next_offset })
     }
 
     /// Writes a batch to a partition's leader, and waits until all in-sync replicas have replicated it.

@@ -529,13 +529,18 @@ fn reads_committed(values: &ConfigValues) -> bool {
     values.get(share::ISOLATION_LEVEL) == "read_committed"
 }
 
+struct SeenBatch {
+    last_offset: Offset,
+    end_position: usize,
+}
+
 /// Iterates over the batches of a log read, recording their byte positions.
 struct ShareFetchBatchIter<'a> {
     records: &'a Bytes,
     batches: RecordBatchIter<'a>,
     aborted: Vec<AbortedTxn>,
-    /// The first offset, last offset and end position of each batch visited so far.
-    seen_batches: Vec<(Offset, Offset, usize)>,
+    /// The batches visited so far.
+    seen_batches: Vec<SeenBatch>,
 }
 
 impl<'a> ShareFetchBatchIter<'a> {
@@ -545,9 +550,13 @@ impl<'a> ShareFetchBatchIter<'a> {
 
     /// Returns the batches that contain the offsets `first` to `last`.
     fn slice(&self, first: Offset, last: Offset) -> Bytes {
-        let before = self.seen_batches.iter().take_while(|(_, to, _)| *to < first).last();
-        let begin = before.map_or(0, |(.., end)| *end);
-        let end = self.seen_batches.iter().find(|(_, to, _)| *to >= last).map_or(self.records.len(), |(.., end)| *end);
+        let before = self.seen_batches.iter().take_while(|batch| batch.last_offset < first).last();
+        let begin = before.map_or(0, |batch| batch.end_position);
+        let end = self
+            .seen_batches
+            .iter()
+            .find(|batch| batch.last_offset >= last)
+            .map_or(self.records.len(), |batch| batch.end_position);
         self.records.slice(begin..end)
     }
 }
@@ -560,7 +569,7 @@ impl Iterator for &mut ShareFetchBatchIter<'_> {
         let batch = self.batches.next()?.ok()?;
         let first = batch.base_offset();
         let last = batch.last_offset();
-        self.seen_batches.push((first, last, self.batches.position()));
+        self.seen_batches.push(SeenBatch { last_offset: last, end_position: self.batches.position() });
 
         let is_aborted = batch.is_transactional()
             && self.aborted.iter().any(|txn| {

@@ -20,10 +20,16 @@ const CACHE_TTL: Duration = Duration::from_secs(3);
 /// How long a cached list is trusted if it does not include the member, which may just have joined.
 const NEGATIVE_CACHE_TTL: Duration = Duration::from_millis(100);
 
-/// Cached member lists of groups that other brokers coordinate, each with the time it was requested.
+#[derive(Debug)]
+struct CachedMembers {
+    requested_at: Duration,
+    member_ids: HashSet<String>,
+}
+
+/// Cached member lists of groups that other brokers coordinate.
 #[derive(Debug, Default)]
 pub(super) struct ShareGroupMemberCache {
-    members_by_group: Mutex<HashMap<String, (Duration, HashSet<String>)>>,
+    members_by_group: Mutex<HashMap<String, CachedMembers>>,
 }
 
 impl SharePartitionManager {
@@ -46,7 +52,9 @@ impl SharePartitionManager {
         let now = self.node.socket_clock.monotonic();
         let cached = {
             let cached = self.members.members_by_group.lock();
-            cached.get(group_id).map(|(since, members)| (now.saturating_sub(*since), members.contains(member_id)))
+            cached
+                .get(group_id)
+                .map(|group| (now.saturating_sub(group.requested_at), group.member_ids.contains(member_id)))
         };
         if let Some((age, is_member)) = cached
             && age < if is_member { CACHE_TTL } else { NEGATIVE_CACHE_TTL }
@@ -63,8 +71,8 @@ impl SharePartitionManager {
         let is_member = members.contains(member_id);
 
         let mut cached = self.members.members_by_group.lock();
-        cached.retain(|_, (since, _)| now.saturating_sub(*since) < CACHE_TTL);
-        cached.insert(group_id.to_owned(), (now, members));
+        cached.retain(|_, group| now.saturating_sub(group.requested_at) < CACHE_TTL);
+        cached.insert(group_id.to_owned(), CachedMembers { requested_at: now, member_ids: members });
         is_member
     }
 }

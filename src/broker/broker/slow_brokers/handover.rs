@@ -19,6 +19,15 @@ use crate::metadata::ClusterMetadata;
 /// The handover offset while the change is being committed.
 const UNCOMMITTED: Offset = Offset::MAX;
 
+/// A slow broker's handover of its partitions.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Handover {
+    /// The broker that has stepped aside.
+    pub(crate) broker_id: NodeId,
+    /// The metadata offset that includes the handover.
+    pub(crate) metadata_offset: Offset,
+}
+
 /// Acts on the brokers' reports of slowness.
 #[derive(Debug)]
 pub(crate) struct SlowBrokerHandover {
@@ -56,10 +65,10 @@ impl SlowBrokerHandover {
         state
     }
 
-    /// Returns the broker that has stepped aside, and the metadata offset that includes its handover.
-    pub(crate) fn current_handover(&self) -> Option<(NodeId, Offset)> {
+    /// Returns the handover of the broker that has stepped aside, if any.
+    pub(crate) fn current_handover(&self) -> Option<Handover> {
         let state = self.state();
-        Some((state.tracker.stepped_aside()?, state.offset))
+        Some(Handover { broker_id: state.tracker.stepped_aside()?, metadata_offset: state.offset })
     }
 
     /// Records a heartbeat, and starts a handover if one is due.
@@ -88,8 +97,8 @@ impl SlowBrokerHandover {
 
     /// Rejects an ISR change that would undo a handover.
     pub(crate) fn check_isr(&self, image: &MetadataImage, request: &AlterIsr) -> Result<(), ApiError> {
-        let Some((id, _)) = self.current_handover() else { return Ok(()) };
-        plan::check_stays_aside(image, request, id, self.default_min_isr())
+        let Some(handover) = self.current_handover() else { return Ok(()) };
+        plan::check_stays_aside(image, request, handover.broker_id, self.default_min_isr())
     }
 
     fn default_min_isr(&self) -> usize {

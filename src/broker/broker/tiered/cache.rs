@@ -61,10 +61,15 @@ struct RemoteSegmentCacheInner {
     prefetcher: RemoteSegmentPrefetcher,
 }
 
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct ChunkKey {
+    object: String,
+    position: u64,
+}
+
 #[derive(Default)]
 struct CachedSegmentChunks {
-    /// Keyed by object name and byte position.
-    chunks: HashMap<(String, u64), CachedSegmentChunk>,
+    chunks: HashMap<ChunkKey, CachedSegmentChunk>,
     bytes: u64,
     tick: u64,
 }
@@ -115,7 +120,7 @@ impl RemoteSegmentCache {
 
     /// Returns a byte range of an object, from the cache or from the store.
     fn load(&self, object: &str, range: Range<u64>) -> SharedRemoteReadFuture<Arc<OnDiskSegmentChunk>> {
-        let key = (object.to_owned(), range.start);
+        let key = ChunkKey { object: object.to_owned(), position: range.start };
         let mut cached = self.shared.cached_chunks.lock();
         cached.tick += 1;
         let now = cached.tick;
@@ -128,7 +133,7 @@ impl RemoteSegmentCache {
         let bytes = range.end - range.start;
         let task_key = key.clone();
         let loading = loading::spawn(&self.shared.shutdown, async move {
-            let loaded = shared.fetch(&task_key.0, range).await;
+            let loaded = shared.fetch(&task_key.object, range).await;
             // Failures are not cached, so that the next reader retries.
             if loaded.is_err() {
                 let mut cached = shared.cached_chunks.lock();
@@ -178,12 +183,12 @@ impl RemoteSegmentCache {
     /// Drops the cached chunks of an object.
     pub(super) fn evict(&self, object: &str) {
         let mut kept = self.shared.cached_chunks.lock();
-        kept.chunks.retain(|(name, _), _| name != object);
+        kept.chunks.retain(|key, _| key.object != object);
         kept.bytes = kept.chunks.values().map(|chunk| chunk.bytes).sum();
     }
 
     fn has(&self, object: &str, position: u64) -> bool {
-        self.shared.cached_chunks.lock().chunks.contains_key(&(object.to_owned(), position))
+        self.shared.cached_chunks.lock().chunks.contains_key(&ChunkKey { object: object.to_owned(), position })
     }
 }
 

@@ -156,6 +156,19 @@ fn topic_metadata(image: &MetadataImage, topic: &str, retention: BTreeMap<String
     }
 }
 
+/// A failure to upload a segment.
+struct SegmentCopyError {
+    /// The name of an object that may have been created.
+    object: Option<String>,
+    message: String,
+}
+
+impl SegmentCopyError {
+    fn before_upload(message: String) -> SegmentCopyError {
+        SegmentCopyError { object: None, message }
+    }
+}
+
 impl RemoteSegments {
     /// Uploads the segments that are due, and deletes the objects of deleted topics.
     pub(crate) async fn drain(&self, partitions: &LocalPartitions) {
@@ -418,7 +431,7 @@ impl RemoteSegments {
                     tracing::debug!(partition = %id, start, end, bytes, "copied a segment to the object store");
                     TieringTaskOutcome::Copied(segment)
                 }
-                Err((object, error)) => {
+                Err(SegmentCopyError { object, message: error }) => {
                     tracing::warn!(partition = %id, from, %error, "could not copy a segment to the object store yet");
                     TieringTaskOutcome::Failed(object)
                 }
@@ -455,21 +468,20 @@ impl RemoteSegments {
         Ok((0, RemoteLogState { generation, ..RemoteLogState::none() }))
     }
 
-    /// Uploads the closed segment whose records start at offset `from`, and verifies the upload. An error may include
-    /// the name of an object that may have been created.
+    /// Uploads the closed segment whose records start at offset `from`, and verifies the upload.
     async fn copy(
         &self,
         partition: &Arc<Partition>,
         from: Offset,
         clock_guard: &Mutex<Option<ClockWorkGuard>>,
-    ) -> Result<RemoteSegment, (Option<String>, String)> {
+    ) -> Result<RemoteSegment, SegmentCopyError> {
         let Some(job) = partition.with_log(|log| log.copy_job(from)) else {
-            return Err((None, "the segment is gone".to_owned()));
+            return Err(SegmentCopyError::before_upload("the segment is gone".to_owned()));
         };
 
         // Verify the store first. If a segment went to the wrong store and the correct store then returned, its state
         // would reference a missing object.
-        self.checkpoint.confirm().await.map_err(|error| (None, error.to_string()))?;
+        self.checkpoint.confirm().await.map_err(|error| SegmentCopyError::before_upload(error.to_string()))?;
 
         let name = self.states.name(partition.id(), partition.topic_id());
         let epoch = partition.leader_epoch();
@@ -479,7 +491,7 @@ impl RemoteSegments {
             SegmentUploadPayload::new(object, &closed).map_err(|error| error.to_string())
         });
         let stopping = || Err("the broker is stopping".to_owned());
-        let object = reading.await.unwrap_or_else(stopping).map_err(|error| (None, error))?;
+        let object = reading.await.unwrap_or_else(stopping).map_err(SegmentCopyError::before_upload)?;
 
         let clock = &self.node.clock;
         // Waits for the upload quota. The guard is released meanwhile, so that a test's manual clock can advance.
@@ -501,7 +513,10 @@ impl RemoteSegments {
 
         let transferred = copied.as_ref().map(|()| object.batches.len()).map_err(drop);
         self.traffic.count(&object.segment.object, RemoteTransferDirection::Copy, transferred);
-        copied.map_err(|error| (Some(object.segment.object.clone()), error.to_string()))?;
+        copied.map_err(|error| SegmentCopyError {
+            object: Some(object.segment.object.clone()),
+            message: error.to_string(),
+        })?;
         Ok(object.segment)
     }
 }

@@ -40,6 +40,13 @@ pub(crate) struct RemoteFetch {
     pub(crate) read_committed: bool,
 }
 
+/// The end of a partition's records in the object store.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RemoteLogEnd {
+    pub(crate) end_offset: Offset,
+    pub(crate) last_leader_epoch: i32,
+}
+
 impl RemoteSegments {
     /// Returns records that exist only in the store. The result is empty if the store is slower than
     /// `remote.fetch.max.wait.ms` or the quota is exceeded, and the consumer then retries.
@@ -250,7 +257,7 @@ impl RemoteSegments {
         self.look_up_remote_state(partition, deadline, sum).await
     }
 
-    /// Returns the store's end offset and the leader epoch of its last record, or `None` if it has no records.
+    /// Returns the end of the partition in the store, or `None` if it has no records.
     ///
     /// # Errors
     /// The same as for [`RemoteSegments::find_time`].
@@ -258,8 +265,12 @@ impl RemoteSegments {
         &self,
         partition: &Partition,
         deadline: Duration,
-    ) -> Result<Option<(Offset, i32)>, ErrorCode> {
-        let end = |state: Arc<RemoteLogState>| ready(Ok(state.end().map(|end| (end, state.epoch_of(end - 1)))));
+    ) -> Result<Option<RemoteLogEnd>, ErrorCode> {
+        let end = |state: Arc<RemoteLogState>| {
+            ready(Ok(state
+                .end()
+                .map(|end_offset| RemoteLogEnd { end_offset, last_leader_epoch: state.epoch_of(end_offset - 1) })))
+        };
         self.look_up_remote_state(partition, deadline, end).await
     }
 }

@@ -19,6 +19,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_re
 use super::super::parts::{frame_of, merged, without_size};
 use super::super::{decode_any, encode_reply, execute, route};
 use super::{is_from_replica, refuse_decoded};
+use crate::request_faults::DueTopicError;
 use crate::{Broker, Connection, ResponseAction, ResponseActionFuture};
 
 /// The APIs whose responses are altered.
@@ -42,7 +43,7 @@ pub(super) fn fault_response(
         return None;
     }
 
-    let faults = faults.into_iter().map(|(fault_id, name, code)| {
+    let faults = faults.into_iter().map(|DueTopicError { fault_id, topic: name, code }| {
         let id = broker.controller().read(|image| image.topic(&name).map(|topic| topic.id));
         InjectedTopicFault { fault_id, code, topic: TopicNameAndId { name, id } }
     });
