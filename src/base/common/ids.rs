@@ -104,6 +104,15 @@ impl FromStr for Uuid {
     }
 }
 
+/// One partition of one topic, by topic ID.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct TopicIdPartition {
+    /// The topic's ID.
+    pub topic_id: Uuid,
+    /// The partition's index, from 0.
+    pub partition: i32,
+}
+
 /// One partition of one topic, by name.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TopicPartition {

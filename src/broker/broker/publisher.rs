@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_common::ids::{TopicIdPartition, TopicPartition, Uuid};
 use strandline_config::topic;
 use strandline_controller::MetadataUpdate;
 use strandline_metadata::image::TopicImage;
@@ -39,7 +39,7 @@ struct ConfigResourceKey {
 struct MetadataDelta {
     topics: BTreeSet<Uuid>,
     /// Topic ids and partition indexes.
-    partitions: BTreeSet<(Uuid, i32)>,
+    partitions: BTreeSet<TopicIdPartition>,
     removed_topics: BTreeSet<Uuid>,
     configs: BTreeSet<ConfigResourceKey>,
     has_broker_changes: bool,
@@ -56,10 +56,14 @@ impl MetadataDelta {
                 MetadataRecord::Topic(topic) => drop(delta.topics.insert(topic.topic_id)),
                 MetadataRecord::Partition(partition) => {
                     delta.topics.insert(partition.topic_id);
-                    delta.partitions.insert((partition.topic_id, partition.partition_id));
+                    delta
+                        .partitions
+                        .insert(TopicIdPartition { topic_id: partition.topic_id, partition: partition.partition_id });
                 }
                 MetadataRecord::PartitionChange(change) => {
-                    delta.partitions.insert((change.topic_id, change.partition_id));
+                    delta
+                        .partitions
+                        .insert(TopicIdPartition { topic_id: change.topic_id, partition: change.partition_id });
                 }
                 MetadataRecord::RemoveTopic(topic) => drop(delta.removed_topics.insert(topic.topic_id)),
                 MetadataRecord::Config(config) => {
@@ -160,7 +164,7 @@ impl MetadataPublisher {
             for topic in image.topics() {
                 for (index, partition) in (0..).zip(&topic.partitions) {
                     if !partition.replicas.contains(&self.node.id) {
-                        reassigned.insert((topic.id, index));
+                        reassigned.insert(TopicIdPartition { topic_id: topic.id, partition: index });
                     }
                 }
             }
@@ -172,9 +176,14 @@ impl MetadataPublisher {
     /// stale image.
     async fn open_deferred(&self) {
         let deferred = self.partitions.replicas.end_deferring();
-        let partitions = self
-            .metadata
-            .read(|image| deferred.iter().filter_map(|id| Some((image.topic(&id.topic)?.id, id.partition))).collect());
+        let partitions = self.metadata.read(|image| {
+            deferred
+                .iter()
+                .filter_map(|id| {
+                    Some(TopicIdPartition { topic_id: image.topic(&id.topic)?.id, partition: id.partition })
+                })
+                .collect()
+        });
         self.publish_partitions(partitions).await;
     }
 
@@ -241,7 +250,9 @@ impl MetadataPublisher {
                 .collect();
             image.topics().for_each(|topic| record_topic(image, topic.id, applied_topics));
             let indexes = |topic: &TopicImage| 0..i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX);
-            let all = image.topics().flat_map(|topic| indexes(topic).map(|index| (topic.id, index)));
+            let all = image.topics().flat_map(|topic| {
+                indexes(topic).map(|index| TopicIdPartition { topic_id: topic.id, partition: index })
+            });
             (removed_ids, all.collect())
         });
 
@@ -276,14 +287,14 @@ impl MetadataPublisher {
     }
 
     /// Applies the image's state of these partitions to the replicas.
-    async fn publish_partitions(&self, partitions: BTreeSet<(Uuid, i32)>) {
+    async fn publish_partitions(&self, partitions: BTreeSet<TopicIdPartition>) {
         let has_joined = self.metadata.has_joined();
         let mut coordinator_partitions: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
         let mut needs_heartbeat = false;
 
         let specs: Vec<PartitionSpec> = self.metadata.read(|image| {
             let mut specs = Vec::new();
-            for (topic_id, index) in partitions {
+            for TopicIdPartition { topic_id, partition: index } in partitions {
                 let Some(topic) = image.topic_by_id(topic_id) else { continue };
                 let Some(partition) = usize::try_from(index).ok().and_then(|index| topic.partitions.get(index)) else {
                     continue;

@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 use parking_lot::Mutex;
-use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::ids::{Offset, Timestamp, TopicIdPartition, TopicPartition};
 use strandline_log::{CompactionJob, CompactionReport, LogConfig, StorageError, checkpoint};
 
 use super::{Partition, PartitionSpec, ReplicaManager};
@@ -28,7 +28,7 @@ use super::{Partition, PartitionSpec, ReplicaManager};
 #[derive(Debug, Default)]
 pub(super) struct LogCleaner {
     /// Logs that cannot be compacted, by topic id and partition.
-    uncleanable: Mutex<HashSet<(Uuid, i32)>>,
+    uncleanable: Mutex<HashSet<TopicIdPartition>>,
     /// What the cleaner has found out about unopened logs, so that it reads their files only once.
     unopened: Mutex<HashMap<TopicPartition, UnopenedLog>>,
     removal_limit: OnceLock<CompactionOffsetLimit>,
@@ -158,7 +158,7 @@ impl ReplicaManager {
     }
 
     /// Returns the compactable log with the highest dirty ratio, excluding those in `tried`.
-    fn dirtiest_log(&self, tried: &HashSet<(Uuid, i32)>) -> Option<(Arc<Partition>, CompactionJob)> {
+    fn dirtiest_log(&self, tried: &HashSet<TopicIdPartition>) -> Option<(Arc<Partition>, CompactionJob)> {
         let now = self.clock.now();
         let mut dirtiest: Option<(Arc<Partition>, CompactionJob)> = None;
         for partition in self.all_open() {
@@ -288,8 +288,8 @@ fn roll_if_overdue(partition: &Partition, now: Timestamp) -> Result<(), StorageE
     partition.with_log(|log| log.roll_prepared(job_result, now)).map(drop)
 }
 
-fn key_of(partition: &Partition) -> (Uuid, i32) {
-    (partition.topic_id(), partition.id().partition)
+fn key_of(partition: &Partition) -> TopicIdPartition {
+    TopicIdPartition { topic_id: partition.topic_id(), partition: partition.id().partition }
 }
 
 /// Returns whether the error means that the log is corrupt, rather than a possibly transient disk problem.

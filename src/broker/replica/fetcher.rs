@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicIdPartition, TopicPartition};
 use strandline_common::shutdown::Shutdown;
 use strandline_log::TieredLogStart;
 use strandline_protocol::ErrorCode;
@@ -39,7 +39,7 @@ use super::error::FollowerAppendError;
 use super::following::{FetchPosition, LeaderFetchData};
 use super::lost::{PRESUMED_GONE_PERIOD, UnreachableLeaders};
 use super::pauses::FollowerCatchUpThrottle;
-use super::session::{FetchLimits, FollowerFetchPlan, PartitionKey};
+use super::session::{FetchLimits, FollowerFetchPlan};
 use super::throttle::ReplicationThrottles;
 
 /// A pending response.
@@ -151,7 +151,7 @@ struct FetcherHandle {
 #[derive(Debug)]
 enum FetcherCommand {
     Follow(Arc<Partition>),
-    Unfollow(PartitionKey),
+    Unfollow(TopicIdPartition),
     /// The set of throttled partitions or the limit has changed.
     ThrottlesChanged,
 }
@@ -219,7 +219,12 @@ impl FetcherManager {
 impl FetcherState {
     fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<UnreachableLeaders>) {
         if let Some(FollowedReplica { leader, partition, .. }) = self.followed.remove(id) {
-            self.send(leader, id, FetcherCommand::Unfollow((partition.topic_id(), id.partition)), lost);
+            self.send(
+                leader,
+                id,
+                FetcherCommand::Unfollow(TopicIdPartition { topic_id: partition.topic_id(), partition: id.partition }),
+                lost,
+            );
         }
     }
 
@@ -272,12 +277,12 @@ struct FetcherTask {
     fetcher: Arc<FetcherHandle>,
     unreachable_leaders: Arc<UnreachableLeaders>,
     plan: FollowerFetchPlan,
-    partitions: HashMap<PartitionKey, Arc<Partition>>,
+    partitions: HashMap<TopicIdPartition, Arc<Partition>>,
     /// When the last partition was removed, if there is none.
     unused_since: Option<Duration>,
     catch_up_throttle: FollowerCatchUpThrottle,
     /// The partitions whose new log start state is being read from the object store.
-    restarting_partitions: HashSet<PartitionKey>,
+    restarting_partitions: HashSet<TopicIdPartition>,
 }
 
 impl FetcherTask {
@@ -391,7 +396,7 @@ impl FetcherTask {
                 }
                 FetcherCommand::Follow(partition) => self.follow(partition).await,
                 FetcherCommand::ThrottlesChanged => {
-                    let throttled = |(key, partition): (&PartitionKey, &Arc<Partition>)| {
+                    let throttled = |(key, partition): (&TopicIdPartition, &Arc<Partition>)| {
                         partition.is_throttled_as_follower().then_some(*key)
                     };
                     self.plan.set_throttled(self.partitions.iter().filter_map(throttled).collect());
@@ -401,7 +406,7 @@ impl FetcherTask {
     }
 
     async fn follow(&mut self, partition: Arc<Partition>) {
-        let key = (partition.topic_id(), partition.id().partition);
+        let key = TopicIdPartition { topic_id: partition.topic_id(), partition: partition.id().partition };
         self.restarting_partitions.remove(&key);
 
         let replica = partition.clone();
@@ -426,7 +431,7 @@ impl FetcherTask {
     }
 
     /// Stops fetching a partition after an error that a retry cannot fix.
-    fn mark_failed(&mut self, key: PartitionKey, partition: &Partition, error: &FollowerAppendError) {
+    fn mark_failed(&mut self, key: TopicIdPartition, partition: &Partition, error: &FollowerAppendError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
         self.plan.unfollow(key);
@@ -467,7 +472,7 @@ impl FetcherTask {
         let mut has_new_log_start = false;
         for topic in response.responses {
             for data in topic.partitions {
-                let key = (topic.topic_id, data.partition_index);
+                let key = TopicIdPartition { topic_id: topic.topic_id, partition: data.partition_index };
                 let position = self.plan.requested_position(key, sequence);
                 if let (Some(requested), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
                     let leader_has_later_start = data.log_start_offset > requested.log_start_offset;
@@ -489,7 +494,7 @@ impl FetcherTask {
     /// Applies one partition's part of a fetch response.
     async fn handle_partition_data(
         &mut self,
-        key: PartitionKey,
+        key: TopicIdPartition,
         partition: &Arc<Partition>,
         requested: FetchPosition,
         data: PartitionData,
@@ -556,7 +561,7 @@ impl FetcherTask {
     /// Appends fetched records, and accounts for them in the partition's lag and the replication quota.
     fn append_records(
         &mut self,
-        key: PartitionKey,
+        key: TopicIdPartition,
         partition: &Partition,
         requested: FetchPosition,
         data: PartitionData,
@@ -587,7 +592,12 @@ impl FetcherTask {
     }
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
-    fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
+    fn spawn_remote_log_restart(
+        &mut self,
+        key: TopicIdPartition,
+        partition: &Arc<Partition>,
+        requested: FetchPosition,
+    ) {
         let Some(remote_log_source) = self.config.remote_log_source.clone() else { return };
         if !self.restarting_partitions.insert(key) {
             return;
@@ -642,7 +652,7 @@ impl FetcherTask {
         });
     }
 
-    fn back_off(&mut self, key: PartitionKey) {
+    fn back_off(&mut self, key: TopicIdPartition) {
         self.plan.back_off(key, self.config.socket_clock.monotonic());
     }
 

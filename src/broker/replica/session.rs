@@ -23,15 +23,12 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use ahash::RandomState;
-use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_common::ids::{NodeId, Offset, TopicIdPartition};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic, ForgottenTopic, ReplicaState};
 
 use super::following::FetchPosition;
-
-/// The topic id and partition index, as in a fetch request.
-pub(super) type PartitionKey = (Uuid, i32);
 
 /// The limits of a fetch, and how long the leader may wait (`replica.fetch.*`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,19 +113,19 @@ pub(super) struct FollowerFetchPlan {
     is_session_negotiated: bool,
     /// The sequence number of the last request.
     request_sequence: u64,
-    followed: HashMap<PartitionKey, FollowedPartition, RandomState>,
+    followed: HashMap<TopicIdPartition, FollowedPartition, RandomState>,
     /// The partitions whose position differs from the one in the session, in the order of their changes.
-    changed: Vec<PartitionKey>,
+    changed: Vec<TopicIdPartition>,
     /// The partitions to remove from the session.
-    removed: HashSet<PartitionKey, RandomState>,
+    removed: HashSet<TopicIdPartition, RandomState>,
     /// The paused partitions, keyed by when their pause ends.
-    paused_by_deadline: BTreeMap<Duration, Vec<PartitionKey>>,
+    paused_by_deadline: BTreeMap<Duration, Vec<TopicIdPartition>>,
     /// The partitions subject to the follower quota.
-    throttled: HashSet<PartitionKey>,
+    throttled: HashSet<TopicIdPartition>,
     /// The number of partitions currently held back by the quota.
     held_count: usize,
     /// The partitions that were behind the high watermark after they last received records.
-    lagging: HashSet<PartitionKey, RandomState>,
+    lagging: HashSet<TopicIdPartition, RandomState>,
 }
 
 impl FollowerFetchPlan {
@@ -150,7 +147,7 @@ impl FollowerFetchPlan {
     }
 
     /// Starts fetching a partition from `position`.
-    pub(super) fn follow(&mut self, key: PartitionKey, position: FetchPosition, is_throttled: bool) {
+    pub(super) fn follow(&mut self, key: TopicIdPartition, position: FetchPosition, is_throttled: bool) {
         let in_session = self.unfollow(key) || self.removed.contains(&key);
         self.removed.remove(&key);
 
@@ -173,7 +170,7 @@ impl FollowerFetchPlan {
     }
 
     /// Removes a partition. Returns whether it is still in the session.
-    pub(super) fn unfollow(&mut self, key: PartitionKey) -> bool {
+    pub(super) fn unfollow(&mut self, key: TopicIdPartition) -> bool {
         self.throttled.remove(&key);
         self.lagging.remove(&key);
         let Some(left) = self.followed.remove(&key) else { return false };
@@ -185,7 +182,7 @@ impl FollowerFetchPlan {
     }
 
     /// Sets the throttled partitions.
-    pub(super) fn set_throttled(&mut self, throttled: HashSet<PartitionKey>) {
+    pub(super) fn set_throttled(&mut self, throttled: HashSet<TopicIdPartition>) {
         for key in std::mem::replace(&mut self.throttled, throttled) {
             if !self.throttled.contains(&key) {
                 self.set_held(key, false);
@@ -196,7 +193,7 @@ impl FollowerFetchPlan {
     /// Records that a response delivered `fetched` records, leaving the partition `lag` records behind the high
     /// watermark. Returns whether it is catching up quickly: the leader committed fewer than half that many records in
     /// the meantime.
-    pub(super) fn record_lag(&mut self, key: PartitionKey, lag: Offset, fetched: Offset) -> bool {
+    pub(super) fn record_lag(&mut self, key: TopicIdPartition, lag: Offset, fetched: Offset) -> bool {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| fetched > 0 || known.lag.is_none()) else {
             return false;
         };
@@ -223,7 +220,7 @@ impl FollowerFetchPlan {
 
     /// Pauses the lagging partitions until `until`.
     pub(super) fn pause_lagging(&mut self, until: Duration) {
-        let lagging: Vec<PartitionKey> = self.lagging.iter().copied().collect();
+        let lagging: Vec<TopicIdPartition> = self.lagging.iter().copied().collect();
         for key in lagging {
             if let Some(followed) = self.followed.get_mut(&key).filter(|known| known.paused_until.is_none()) {
                 followed.paused_until = Some(until);
@@ -253,7 +250,7 @@ impl FollowerFetchPlan {
         }
     }
 
-    fn set_held(&mut self, key: PartitionKey, is_held: bool) {
+    fn set_held(&mut self, key: TopicIdPartition, is_held: bool) {
         let Some(followed) = self.followed.get_mut(&key).filter(|known| known.is_held != is_held) else { return };
         followed.is_held = is_held;
         if is_held {
@@ -273,7 +270,7 @@ impl FollowerFetchPlan {
     }
 
     /// Updates a partition's position after a successful fetch, and resets its backoff.
-    pub(super) fn update_position(&mut self, key: PartitionKey, position: FetchPosition) {
+    pub(super) fn update_position(&mut self, key: TopicIdPartition, position: FetchPosition) {
         if let Some(followed) = self.followed.get_mut(&key) {
             // Do not resend a position if only its high watermark changed, because that value came from the leader.
             let with_new_high_watermark =
@@ -287,7 +284,7 @@ impl FollowerFetchPlan {
     }
 
     /// Backs off a partition whose fetch failed.
-    pub(super) fn back_off(&mut self, key: PartitionKey, now: Duration) {
+    pub(super) fn back_off(&mut self, key: TopicIdPartition, now: Duration) {
         if let Some(followed) = self.followed.get_mut(&key) {
             let until =
                 now + (INITIAL_BACKOFF * 2u32.saturating_pow(followed.backoff_count.min(16))).min(self.limits.backoff);
@@ -352,7 +349,7 @@ impl FollowerFetchPlan {
             followed.in_session = true;
 
             let partition = FetchPartition {
-                partition: key.1,
+                partition: key.partition,
                 current_leader_epoch: position.leader_epoch,
                 fetch_offset: position.offset,
                 last_fetched_epoch: position.last_fetched_epoch,
@@ -363,8 +360,12 @@ impl FollowerFetchPlan {
             };
 
             match topics.last_mut() {
-                Some(topic) if topic.topic_id == key.0 => topic.partitions.push(partition),
-                _ => topics.push(FetchTopic { topic_id: key.0, partitions: vec![partition], ..Default::default() }),
+                Some(topic) if topic.topic_id == key.topic_id => topic.partitions.push(partition),
+                _ => topics.push(FetchTopic {
+                    topic_id: key.topic_id,
+                    partitions: vec![partition],
+                    ..Default::default()
+                }),
             }
         }
 
@@ -395,11 +396,11 @@ impl FollowerFetchPlan {
             return Vec::new();
         }
 
-        let mut forgotten: Vec<PartitionKey> = forgotten.into_iter().collect();
+        let mut forgotten: Vec<TopicIdPartition> = forgotten.into_iter().collect();
         forgotten.sort_unstable();
-        let topics = forgotten.chunk_by(|a, b| a.0 == b.0).map(|topic| ForgottenTopic {
-            topic_id: topic[0].0,
-            partitions: topic.iter().map(|key| key.1).collect(),
+        let topics = forgotten.chunk_by(|a, b| a.topic_id == b.topic_id).map(|topic| ForgottenTopic {
+            topic_id: topic[0].topic_id,
+            partitions: topic.iter().map(|key| key.partition).collect(),
             ..Default::default()
         });
         topics.collect()
@@ -459,7 +460,7 @@ impl FollowerFetchPlan {
 
     /// Returns the position at which request `number` fetched a partition. Returns `None` if the response is stale,
     /// because the partition is no longer followed or no longer at that position.
-    pub(super) fn requested_position(&self, key: PartitionKey, number: u64) -> Option<FetchPosition> {
+    pub(super) fn requested_position(&self, key: TopicIdPartition, number: u64) -> Option<FetchPosition> {
         let followed = self.followed.get(&key).filter(|followed| followed.sent_in_request <= number)?;
         if followed.paused_until.is_some() {
             return None;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::{Offset, Timestamp, Uuid};
+use strandline_common::ids::{Offset, Timestamp, TopicIdPartition, Uuid};
 use strandline_config::share;
 use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::share::states::ShareStartPosition;
@@ -43,7 +43,7 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
     async fn call(caller: Arc<ShareGroupRpcDispatcher>, call: ShareCoordinatorRpc) -> ShareCoordinatorRpcResult {
         match call {
             ShareCoordinatorRpc::Create { group_id, epoch, partitions } => {
-                let creations = partitions.into_iter().map(|((topic_id, partition), start)| {
+                let creations = partitions.into_iter().map(|(TopicIdPartition { topic_id, partition }, start)| {
                     let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
                     let caller = &caller;
                     async move {
@@ -55,11 +55,11 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                             );
                             return None;
                         }
-                        Some((topic_id, partition))
+                        Some(TopicIdPartition { topic_id, partition })
                     }
                 });
 
-                let created: Vec<Option<(Uuid, i32)>> = futures_util::future::join_all(creations).await;
+                let created: Vec<Option<TopicIdPartition>> = futures_util::future::join_all(creations).await;
                 if created.contains(&None) {
                     // Back off, because the coordinator repeats the call for the partitions that failed.
                     caller.partitions.node.socket_clock.sleep(RETRY_BACKOFF).await;
@@ -69,8 +69,8 @@ impl CoordinatorRpcDispatcher for GroupCoordinatorShard {
                 ShareCoordinatorRpcResult::Created { group_id, partitions }
             }
             ShareCoordinatorRpc::Delete { group_id, partitions } => {
-                let topics = partitions.iter().map(|(topic, _)| *topic).collect();
-                for (topic_id, partition) in partitions {
+                let topics = partitions.iter().map(|partition| partition.topic_id).collect();
+                for TopicIdPartition { topic_id, partition } in partitions {
                     let key = SharePartitionKey { group_id: group_id.clone(), topic_id, partition };
                     let delete = || caller.persister.delete(&key);
                     if let Err(code) = caller.persister.with_retries(usize::MAX, delete).await {

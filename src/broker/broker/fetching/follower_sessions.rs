@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use ahash::RandomState;
 use strandline_common::blocking::DiskMutex;
-use strandline_common::ids::Uuid;
+use strandline_common::ids::TopicIdPartition;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{ChangedSessionPartitions, FetchSessionPartitionWatch, Partition};
 
@@ -30,13 +30,10 @@ const EVICTABLE_AFTER: Duration = Duration::from_secs(120);
 /// The maximum number of partitions across all sessions.
 const MAX_PARTITIONS: usize = if cfg!(test) { 1_000 } else { 1_000_000 };
 
-/// The key of a partition in a session.
-pub(crate) type PartitionKey = (Uuid, i32);
-
 /// One partition of a session.
 #[derive(Debug)]
 pub(crate) struct FollowerSessionPartition {
-    pub(crate) key: PartitionKey,
+    pub(crate) key: TopicIdPartition,
     pub(crate) target: PartitionFetchTarget,
     /// The open partition, or the reason why it is unavailable.
     pub(crate) partition: Result<Arc<Partition>, ErrorCode>,
@@ -59,7 +56,7 @@ pub(crate) struct FollowerFetchSession {
     epoch: i32,
     entries: Vec<Option<FollowerSessionPartition>>,
     free_slots: Vec<usize>,
-    slots_by_key: HashMap<PartitionKey, usize, RandomState>,
+    slots_by_key: HashMap<TopicIdPartition, usize, RandomState>,
     /// The entries to examine, in this order.
     due_slots: Vec<usize>,
     changed_partitions: Arc<ChangedSessionPartitions>,
@@ -87,7 +84,8 @@ pub(crate) struct ExaminedPartition {
 }
 
 /// The new or changed partitions that a request lists, each with its lookup result.
-pub(crate) type FollowerFetchPartitions = Vec<(PartitionKey, PartitionFetchTarget, Result<Arc<Partition>, ErrorCode>)>;
+pub(crate) type FollowerFetchPartitions =
+    Vec<(TopicIdPartition, PartitionFetchTarget, Result<Arc<Partition>, ErrorCode>)>;
 
 /// When an entry is examined next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -116,7 +114,7 @@ impl FollowerFetchSession {
 
     /// Removes the `forgotten` partitions, and adds or updates the `listed` ones. Each listed partition is marked as
     /// due, so that this request reads it. A slot is an index into `entries`.
-    fn apply_request(&mut self, listed: FollowerFetchPartitions, forgotten: &[PartitionKey]) {
+    fn apply_request(&mut self, listed: FollowerFetchPartitions, forgotten: &[TopicIdPartition]) {
         for key in forgotten {
             if let Some(slot) = self.slots_by_key.remove(key) {
                 self.entries[slot] = None;
@@ -209,7 +207,7 @@ impl FollowerFetchContext {
     }
 
     /// Records what the response contained, and which partitions are due with the next request.
-    pub(crate) fn record_response(&self, replies: &HashMap<PartitionKey, ExaminedPartition, impl BuildHasher>) {
+    pub(crate) fn record_response(&self, replies: &HashMap<TopicIdPartition, ExaminedPartition, impl BuildHasher>) {
         let mut session = self.session.lock();
         if session.epoch != self.next_epoch {
             // The next request will examine all these partitions again.
@@ -298,7 +296,7 @@ impl FollowerFetchSessions {
         session_id: i32,
         epoch: i32,
         listed: FollowerFetchPartitions,
-        forgotten: &[PartitionKey],
+        forgotten: &[TopicIdPartition],
         now: Duration,
     ) -> Result<FollowerFetchContext, ErrorCode> {
         let shared_session =
@@ -328,7 +326,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use strandline_common::clock::ManualClock;
-    use strandline_common::ids::{Offset, TopicPartition};
+    use strandline_common::ids::{Offset, TopicPartition, Uuid};
     use strandline_log::fs::memory::MemoryFs;
     use strandline_log::{FileCache, LogConfig, LogDir};
     use strandline_record::{BatchBuilder, BatchOptions};
@@ -377,7 +375,7 @@ mod tests {
                 high_watermark: 0,
                 last_sent: None,
             };
-            ((TOPIC, partition.id().partition), target, Ok(partition.clone()))
+            (TopicIdPartition { topic_id: TOPIC, partition: partition.id().partition }, target, Ok(partition.clone()))
         };
         partitions.iter().map(name).collect()
     }
@@ -395,7 +393,7 @@ mod tests {
         let mut replies = HashMap::new();
         fetch_context.examine_partitions(|entry| {
             entry.begin();
-            examined.push((entry.key.1, entry.target.fetch_offset));
+            examined.push((entry.key.partition, entry.target.fetch_offset));
             replies.insert(
                 entry.key,
                 ExaminedPartition {
@@ -426,7 +424,9 @@ mod tests {
         // A due partition is examined again, at the follower's new offset.
         let third = sessions.next_context(first.session_id, 2, named(&partitions[1..], 1), &[], NOW).unwrap();
         assert_eq!(examine_partitions(&third, PartitionFetchPriority::Due), [(1, 1)]);
-        let fourth = sessions.next_context(first.session_id, 3, Vec::new(), &[(TOPIC, 1)], NOW).unwrap();
+        let fourth = sessions
+            .next_context(first.session_id, 3, Vec::new(), &[TopicIdPartition { topic_id: TOPIC, partition: 1 }], NOW)
+            .unwrap();
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), []);
         append_record(&partitions[1]);
         assert_eq!(examine_partitions(&fourth, PartitionFetchPriority::Idle), [], "it is forgotten");
@@ -440,7 +440,8 @@ mod tests {
         let mut replies = HashMap::new();
         first.examine_partitions(|entry| {
             // The response had space for only one partition.
-            let next = if entry.key.1 == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
+            let next =
+                if entry.key.partition == 0 { PartitionFetchPriority::DueLast } else { PartitionFetchPriority::Due };
             replies.insert(entry.key, ExaminedPartition { sent_offsets: None, priority: next });
         });
         first.record_response(&replies);
@@ -489,7 +490,13 @@ mod tests {
     #[test]
     fn concurrent_followers_beyond_either_limit_evict_only_idle_sessions() {
         let (_, target, _) = named(&partitions(), 0).remove(0);
-        let entry = |index: usize| ((TOPIC, index as i32), target.clone(), Err(ErrorCode::UNKNOWN_TOPIC_ID));
+        let entry = |index: usize| {
+            (
+                TopicIdPartition { topic_id: TOPIC, partition: index as i32 },
+                target.clone(),
+                Err(ErrorCode::UNKNOWN_TOPIC_ID),
+            )
+        };
         for (slots, partition_count) in [(2, 1), (10, MAX_PARTITIONS / 2)] {
             let requested: &FollowerFetchPartitions = &(0..partition_count).map(entry).collect();
             let sessions = &FollowerFetchSessions::new(slots);

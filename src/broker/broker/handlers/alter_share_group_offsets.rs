@@ -9,8 +9,8 @@
 
 use std::collections::BTreeMap;
 
-use strandline_common::ids::Uuid;
-use strandline_coordinator::ShareOffsetsChangeResult;
+use strandline_common::ids::{TopicIdPartition, Uuid};
+use strandline_coordinator::{ShareOffsetsChangeResult, SharePartitionOffsetReset};
 use strandline_protocol::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse, AlterShareGroupOffsetsResponsePartition,
     AlterShareGroupOffsetsResponseTopic,
@@ -46,11 +46,11 @@ pub(super) async fn handle(
             };
             results.push((partition.partition_index, code));
             if code.is_none() {
-                new_offsets.push((
-                    (id, partition.partition_index),
-                    topic.topic_name.to_string(),
-                    partition.start_offset,
-                ));
+                new_offsets.push(SharePartitionOffsetReset {
+                    id: TopicIdPartition { topic_id: id, partition: partition.partition_index },
+                    topic_name: topic.topic_name.to_string(),
+                    start_offset: partition.start_offset,
+                });
             }
         }
     }

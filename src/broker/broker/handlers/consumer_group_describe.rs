@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 use strandline_config::broker as key;
 use strandline_coordinator::GroupCoordinatorShard;
 use strandline_coordinator::groups::consumer::assignor::ServerSideAssignor;
@@ -82,7 +82,7 @@ fn describe_member(group: &ConsumerGroup, id: &str, member: &ConsumerGroupMember
     let current = &member.current;
 
     let mut owned = PartitionsByTopic::new();
-    for (topic, partition) in current.assigned.keys().chain(current.revoked.keys()) {
+    for TopicIdPartition { topic_id: topic, partition } in current.assigned.keys().chain(current.revoked.keys()) {
         owned.entry(*topic).or_default().insert(*partition);
     }
 

@@ -9,7 +9,7 @@
 //!                  expressions match only topics that the client may describe
 //!   other rules    in the coordinator: `coordinator/groups/consumer/heartbeat.rs`
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 use strandline_config::broker as key;
 use strandline_coordinator::groups::consumer::heartbeat::{
     ConsumerHeartbeat, ConsumerHeartbeatResult, HeartbeatError, TopicResolver, not_written,
@@ -71,7 +71,9 @@ pub fn to_coordinator(
         "" if version == 0 && request.member_epoch == 0 => fresh_id.to_string(),
         id => id.to_owned(),
     };
-    let partitions = |topic: TopicPartitions| topic.partitions.into_iter().map(move |index| (topic.topic_id, index));
+    let partitions = |topic: TopicPartitions| {
+        topic.partitions.into_iter().map(move |index| TopicIdPartition { topic_id: topic.topic_id, partition: index })
+    };
 
     ConsumerHeartbeat {
         group_id: request.group_id.to_string(),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ahash::RandomState;
-use strandline_common::ids::NodeId;
+use strandline_common::ids::{NodeId, TopicIdPartition};
 use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
@@ -23,7 +23,7 @@ use crate::fetching::config::FetchConfig;
 use crate::fetching::fetch_session::{FetchTopicKey, PartitionFetchTarget};
 use crate::fetching::follower_sessions::{
     ExaminedPartition, FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition,
-    PartitionFetchPriority, PartitionKey,
+    PartitionFetchPriority,
 };
 use crate::fetching::long_poll::{self, DelayedFetch};
 use crate::fetching::throttling::FetchThrottle;
@@ -59,8 +59,11 @@ pub(super) async fn handle(
         sessions.open(requested, now)?
     } else {
         let forgotten = request.forgotten_topics_data.iter();
-        let forgotten: Vec<PartitionKey> =
-            forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
+        let forgotten: Vec<TopicIdPartition> = forgotten
+            .flat_map(|topic| {
+                topic.partitions.iter().map(|index| TopicIdPartition { topic_id: topic.topic_id, partition: *index })
+            })
+            .collect();
         match sessions.next_context(session_id, epoch, requested, &forgotten, now) {
             Ok(fetch_context) => fetch_context,
             Err(error_code) => {
@@ -104,7 +107,11 @@ async fn find_listed_partitions(partitions: &LocalPartitions, request: &FetchReq
                 last_sent: None,
             };
             let found = partitions.find_by_id(topic.topic_id, partition.partition).await;
-            requested.push(((topic.topic_id, partition.partition), target, found));
+            requested.push((
+                TopicIdPartition { topic_id: topic.topic_id, partition: partition.partition },
+                target,
+                found,
+            ));
         }
     }
     requested
@@ -121,7 +128,7 @@ struct ReplicatedBytes {
 struct FollowerReadResults {
     /// The partitions to include in the response.
     replies: Vec<(PartitionFetchTarget, PartitionData)>,
-    examined: HashMap<PartitionKey, ExaminedPartition, RandomState>,
+    examined: HashMap<TopicIdPartition, ExaminedPartition, RandomState>,
     bytes: usize,
     /// Whether the response must be sent now, even if it is smaller than `min_bytes`.
     is_due: bool,
@@ -159,7 +166,7 @@ struct FollowerReadParams<'a> {
     now: Duration,
     max_bytes: usize,
     /// The partitions for which this request has already recorded the follower's position.
-    recorded_positions: HashSet<PartitionKey, RandomState>,
+    recorded_positions: HashSet<TopicIdPartition, RandomState>,
     results: FollowerReadResults,
 }
 
@@ -216,7 +223,7 @@ fn examine_partition(
     requested_at: Duration,
     now: Duration,
     max_response_bytes: usize,
-    recorded_positions: &mut HashSet<PartitionKey, RandomState>,
+    recorded_positions: &mut HashSet<TopicIdPartition, RandomState>,
     results: &mut FollowerReadResults,
 ) {
     entry.begin();

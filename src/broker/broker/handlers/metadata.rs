@@ -38,7 +38,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use strandline_common::ids::{NodeId, Uuid};
+use strandline_common::ids::{NodeId, TopicIdPartition, Uuid};
 use strandline_config::broker::AUTO_CREATE_TOPICS_WAIT;
 use strandline_metadata::MetadataImage;
 use strandline_metadata::image::{BrokerImage, PartitionImage, TopicImage};
@@ -311,7 +311,12 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
 
     let describe_partition = |(index, partition): (i32, &PartitionImage)| {
         // If this broker may have been replaced as the leader, it names another replica instead.
-        let leader = stale_leader::redirect_leader(context, (topic.id, index), partition).unwrap_or(partition.leader);
+        let leader = stale_leader::redirect_leader(
+            context,
+            TopicIdPartition { topic_id: topic.id, partition: index },
+            partition,
+        )
+        .unwrap_or(partition.leader);
         MetadataResponsePartition {
             partition_index: index,
             error_code: leader_error(leader),

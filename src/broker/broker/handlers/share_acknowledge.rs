@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
 use strandline_protocol::messages::share_acknowledge::{
     AcknowledgementBatch, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest,
@@ -52,7 +52,7 @@ pub(super) async fn handle(
         let batches = partition.acknowledgement_batches.into_iter();
         let batches =
             batches.map(|batch| (batch.first_offset, batch.last_offset, decode_acknowledge_types(&batch))).collect();
-        ((topic, partition.partition_index), batches)
+        (TopicIdPartition { topic_id: topic, partition: partition.partition_index }, batches)
     });
     let batches = batches.collect();
     let results = acknowledge(shares, context, &group_id, &member_id, request.is_renew_ack, batches).await;
@@ -61,7 +61,7 @@ pub(super) async fn handle(
 
     let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
-    for ShareAcknowledgeResult { partition: (topic_id, index), result } in results {
+    for ShareAcknowledgeResult { partition: TopicIdPartition { topic_id, partition: index }, result } in results {
         let mut data = PartitionData { partition_index: index, ..Default::default() };
         if let Err(code) = result {
             data.error_code = code;

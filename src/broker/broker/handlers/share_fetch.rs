@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
 use strandline_coordinator::share::partition::acquire::{AcquiredOffsetRange, ShareAcquireLimit};
@@ -89,11 +89,11 @@ pub(super) async fn handle(
         max_wait,
     };
 
-    let readable = |partition: &(Uuid, i32)| shared::may_read(shares, context, partition.0);
+    let readable = |partition: &TopicIdPartition| shared::may_read(shares, context, partition.topic_id);
     let (allowed, denied): (Vec<_>, Vec<_>) = fetch.partitions.iter().copied().partition(readable);
     // Acquiring records changes the share state, so this is rejected like a write if this broker may have been
     // replaced.
-    let is_stale = |(topic, index): &(Uuid, i32)| {
+    let is_stale = |TopicIdPartition { topic_id: topic, partition: index }: &TopicIdPartition| {
         stale_leader::rejects_write(context, TopicRef::Id(*topic), *index, stale_leader::NextLookup::SameConnection)
     };
     let (stale, allowed): (Vec<_>, Vec<_>) = allowed.into_iter().partition(is_stale);
@@ -145,20 +145,19 @@ fn session_changes(request: &ShareFetchRequest) -> ShareSessionChanges {
     let mut has_acknowledgements = false;
     for topic in &request.topics {
         for partition in &topic.partitions {
-            added.push((topic.topic_id, partition.partition_index));
+            added.push(TopicIdPartition { topic_id: topic.topic_id, partition: partition.partition_index });
             has_acknowledgements |= !partition.acknowledgement_batches.is_empty();
         }
     }
 
-    let forgotten = request
-        .forgotten_topics_data
-        .iter()
-        .flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index)));
+    let forgotten = request.forgotten_topics_data.iter().flat_map(|topic| {
+        topic.partitions.iter().map(|index| TopicIdPartition { topic_id: topic.topic_id, partition: *index })
+    });
     ShareSessionChanges { added, forgotten: forgotten.collect(), has_acknowledgements }
 }
 
 /// Returns the acknowledged offset ranges of each partition that has any.
-fn acknowledgements(request: &ShareFetchRequest) -> Vec<((Uuid, i32), shared::AcknowledgedRanges)> {
+fn acknowledgements(request: &ShareFetchRequest) -> Vec<(TopicIdPartition, shared::AcknowledgedRanges)> {
     let mut by_partition = Vec::new();
     for topic in &request.topics {
         for partition in topic.partitions.iter().filter(|partition| !partition.acknowledgement_batches.is_empty()) {
@@ -166,7 +165,10 @@ fn acknowledgements(request: &ShareFetchRequest) -> Vec<((Uuid, i32), shared::Ac
                 let decisions = batch.acknowledge_types.iter().copied().map(AcknowledgeType::from_code);
                 (batch.first_offset, batch.last_offset, decisions.collect())
             });
-            by_partition.push(((topic.topic_id, partition.partition_index), ranges.collect()));
+            by_partition.push((
+                TopicIdPartition { topic_id: topic.topic_id, partition: partition.partition_index },
+                ranges.collect(),
+            ));
         }
     }
     by_partition
@@ -186,14 +188,14 @@ fn respond(
     shares: &SharePartitionManager,
     context: &RequestContext,
     group_id: &str,
-    opened: &[(Uuid, i32)],
+    opened: &[TopicIdPartition],
     deliveries: Vec<ShareFetchPartitionResult>,
     acknowledged: Vec<ShareAcknowledgeResult>,
 ) -> ShareFetchResponse {
     let mut topics: BTreeMap<Uuid, BTreeMap<i32, PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
 
-    let mut leader_hint = |(topic, index): (Uuid, i32), code| {
+    let mut leader_hint = |TopicIdPartition { topic_id: topic, partition: index }: TopicIdPartition, code| {
         let (leader, endpoint) = shared::leader(shares, context, topic, index, code)?;
         if let Some(AdvertisedEndpoint { host, port, rack }) = endpoint
             && endpoints.iter().all(|known| known.node_id != leader.leader_id)
@@ -203,13 +205,13 @@ fn respond(
         Some(LeaderIdAndEpoch { leader_id: leader.leader_id, leader_epoch: leader.leader_epoch })
     };
 
-    for (topic, index) in opened {
+    for TopicIdPartition { topic_id: topic, partition: index } in opened {
         topics.entry(*topic).or_default().entry(*index).or_default().partition_index = *index;
     }
 
     let mut lock_ms = None;
     for ShareFetchPartitionResult { partition, result: found } in deliveries {
-        let (topic_id, index) = partition;
+        let TopicIdPartition { topic_id, partition: index } = partition;
         let data = topics.entry(topic_id).or_default().entry(index).or_default();
         data.partition_index = index;
         match found {
@@ -241,7 +243,7 @@ fn respond(
         }
     }
 
-    for ShareAcknowledgeResult { partition: (topic_id, index), result } in acknowledged {
+    for ShareAcknowledgeResult { partition: TopicIdPartition { topic_id, partition: index }, result } in acknowledged {
         let data = topics.entry(topic_id).or_default().entry(index).or_default();
         data.partition_index = index;
         if let Err(code) = result {

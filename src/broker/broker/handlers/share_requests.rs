@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use strandline_common::ids::{Offset, Uuid};
+use strandline_common::ids::{Offset, TopicIdPartition, Uuid};
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, ShareAcknowledgement, is_well_formed};
 use strandline_protocol::acl::Operation;
@@ -24,7 +24,7 @@ pub(super) type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<Acknowledge
 /// The result of the acknowledgements for one partition.
 #[derive(Debug)]
 pub(super) struct ShareAcknowledgeResult {
-    pub(super) partition: (Uuid, i32),
+    pub(super) partition: TopicIdPartition,
     pub(super) result: Result<(), ErrorCode>,
 }
 
@@ -70,14 +70,17 @@ pub(super) async fn acknowledge(
     group_id: &str,
     member_id: &str,
     may_renew: bool,
-    partitions: Vec<((Uuid, i32), AcknowledgedRanges)>,
+    partitions: Vec<(TopicIdPartition, AcknowledgedRanges)>,
 ) -> Vec<ShareAcknowledgeResult> {
     let results = partitions.into_iter().map(|(partition, batches)| async move {
         let result = async {
-            let key =
-                SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+            let key = SharePartitionKey {
+                group_id: group_id.to_owned(),
+                topic_id: partition.topic_id,
+                partition: partition.partition,
+            };
 
-            if !may_read(shares, context, partition.0) {
+            if !may_read(shares, context, partition.topic_id) {
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
             shares.partition(&key).await?;

@@ -11,7 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_common::ids::{NodeId, Offset, TopicIdPartition, Uuid};
 use strandline_coordinator::partition_for;
 use strandline_metadata::image::PartitionImage;
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
@@ -108,7 +108,7 @@ pub(super) fn rejects_write(
         NextLookup::SameConnection => client_key_by_connection(context),
         NextLookup::OtherConnection => client_key_by_name(context),
     };
-    start_redirect(context.component(), client, (topic_id, index), Duration::ZERO);
+    start_redirect(context.component(), client, TopicIdPartition { topic_id, partition: index }, Duration::ZERO);
     true
 }
 
@@ -134,8 +134,12 @@ pub(super) fn rejects_fetch(
         return false;
     }
     // A consumer beyond the end has read from the next leader. OFFSET_OUT_OF_RANGE would reset its position.
-    start_redirect(context.component(), client_key_by_connection(context), (topic_id, index), END_OF_PARTITION_GRACE)
-        || offset > end
+    start_redirect(
+        context.component(),
+        client_key_by_connection(context),
+        TopicIdPartition { topic_id, partition: index },
+        END_OF_PARTITION_GRACE,
+    ) || offset > end
 }
 
 /// Rejects a request that must write to a coordinator's partition, if that partition's leadership is in doubt.
@@ -167,7 +171,11 @@ pub(super) fn check_coordinator(
 }
 
 /// Returns the replica that this client should be redirected to, if any.
-pub(super) fn redirect_leader(context: &RequestContext, id: (Uuid, i32), partition: &PartitionImage) -> Option<NodeId> {
+pub(super) fn redirect_leader(
+    context: &RequestContext,
+    id: TopicIdPartition,
+    partition: &PartitionImage,
+) -> Option<NodeId> {
     let node: &LocalNode = context.component();
     if partition.leader != node.id {
         return None;
@@ -197,13 +205,13 @@ pub(super) fn redirect_coordinator(
     let index = coordinator_partition(metadata, topic, key)?;
     let successor = metadata.read(|image| {
         let topic_id = image.topic(topic.name)?.id;
-        redirect_leader(context, (topic_id, index), image.partition(topic.name, index)?)
+        redirect_leader(context, TopicIdPartition { topic_id, partition: index }, image.partition(topic.name, index)?)
     })?;
     let AdvertisedEndpoint { host, port, .. } = metadata.endpoint_of(successor, context.listener())?;
     Some(CoordinatorAddress { node_id: successor, host, port })
 }
 
-fn start_redirect(node: &LocalNode, client: RedirectedClientKey, partition: (Uuid, i32), delay: Duration) -> bool {
+fn start_redirect(node: &LocalNode, client: RedirectedClientKey, partition: TopicIdPartition, delay: Duration) -> bool {
     let mut referrals = node.leader_redirects.lock();
     if referrals.is_empty() {
         tracing::warn!(

@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use strandline_common::ids::{NodeId, TopicPartition, Uuid};
+use strandline_common::ids::{NodeId, TopicIdPartition, TopicPartition};
 use strandline_metadata::MetadataImage;
 use strandline_metadata::image::{BrokerImage, PartitionImage};
 use strandline_metadata::plan::NO_LEADER;
@@ -37,7 +37,7 @@ pub(super) enum CatchUpState {
     #[default]
     Starting,
     /// The node has caught up, except for these offline partitions.
-    CaughtUp(Vec<(Uuid, i32)>),
+    CaughtUp(Vec<TopicIdPartition>),
 }
 
 impl CatchUpState {
@@ -52,10 +52,12 @@ impl CatchUpState {
 
         let mut lagging = Vec::new();
         let mut offline = Vec::new();
-        for (topic_id, index) in candidates {
+        for TopicIdPartition { topic_id, partition: index } in candidates {
             let Some(topic) = image.topic_by_id(topic_id) else { continue };
             match image.partition(&topic.name, index).filter(|partition| must_rejoin(node, partition)) {
-                Some(partition) if awaits_stopped_broker(partition, image) => offline.push((topic_id, index)),
+                Some(partition) if awaits_stopped_broker(partition, image) => {
+                    offline.push(TopicIdPartition { topic_id, partition: index })
+                }
                 Some(_) => lagging.push((topic.name.as_str(), index)),
                 None => {}
             }
@@ -69,10 +71,12 @@ impl CatchUpState {
     }
 }
 
-fn all_partitions(image: &MetadataImage) -> Vec<(Uuid, i32)> {
+fn all_partitions(image: &MetadataImage) -> Vec<TopicIdPartition> {
     let mut partitions = Vec::with_capacity(image.partitions());
     for topic in image.topics() {
-        partitions.extend((0..).take(topic.partitions.len()).map(|index| (topic.id, index)));
+        partitions.extend(
+            (0..).take(topic.partitions.len()).map(|index| TopicIdPartition { topic_id: topic.id, partition: index }),
+        );
     }
     partitions
 }

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use strandline_common::ids::{NodeId, Uuid};
+use strandline_common::ids::{NodeId, TopicIdPartition};
 
 /// How long a referral lasts. Clients refresh their metadata within about a second of a rejection.
 const LIFETIME: Duration = Duration::from_secs(4);
@@ -36,7 +36,7 @@ struct LeaderRedirect {
 /// The referrals by client, topic id and partition.
 #[derive(Debug, Default)]
 pub(crate) struct LeaderRedirects {
-    redirects: HashMap<(RedirectedClientKey, (Uuid, i32)), LeaderRedirect>,
+    redirects: HashMap<(RedirectedClientKey, TopicIdPartition), LeaderRedirect>,
     next_purge: Duration,
 }
 
@@ -45,7 +45,7 @@ impl LeaderRedirects {
     pub(crate) fn start_redirect(
         &mut self,
         client: RedirectedClientKey,
-        partition: (Uuid, i32),
+        partition: TopicIdPartition,
         delay: Duration,
         now: Duration,
     ) -> bool {
@@ -67,7 +67,7 @@ impl LeaderRedirects {
     pub(crate) fn target(
         &self,
         client: RedirectedClientKey,
-        partition: (Uuid, i32),
+        partition: TopicIdPartition,
         successors: &[NodeId],
         now: Duration,
     ) -> Option<NodeId> {

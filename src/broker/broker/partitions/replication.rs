@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::{NodeId, TopicPartition, Uuid};
+use strandline_common::ids::{NodeId, TopicIdPartition, TopicPartition, Uuid};
 use strandline_common::quota::QuotaWindows;
 use strandline_config::broker as key;
 use strandline_metadata::{MetadataImage, plan};
@@ -143,7 +143,7 @@ impl AlterPartitionManager {
     async fn send(&self, requests: Vec<IsrChangeRequest>) {
         let node = &self.controller_channel.node;
         let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
-        let mut unanswered: BTreeMap<(Uuid, i32), TopicPartition> = BTreeMap::new();
+        let mut unanswered: BTreeMap<TopicIdPartition, TopicPartition> = BTreeMap::new();
         for request in requests {
             let isr = request.isr.iter().map(|member| BrokerState {
                 broker_id: member.id,
@@ -156,7 +156,8 @@ impl AlterPartitionManager {
                 partition_epoch: request.partition_epoch,
                 ..Default::default()
             });
-            unanswered.insert((request.topic_id, request.id.partition), request.id);
+            unanswered
+                .insert(TopicIdPartition { topic_id: request.topic_id, partition: request.id.partition }, request.id);
         }
 
         let topics = topics.into_iter().map(|(topic_id, partitions)| TopicData { topic_id, partitions });
@@ -168,7 +169,10 @@ impl AlterPartitionManager {
             Ok(response) if response.error_code.is_none() => {
                 for topic in response.topics {
                     for partition in topic.partitions {
-                        let Some(id) = unanswered.remove(&(topic.topic_id, partition.partition_index)) else {
+                        let Some(id) = unanswered.remove(&TopicIdPartition {
+                            topic_id: topic.topic_id,
+                            partition: partition.partition_index,
+                        }) else {
                             continue;
                         };
                         let result = match partition.error_code {
@@ -190,7 +194,7 @@ impl AlterPartitionManager {
         };
 
         // Every partition needs a result, because it proposes no further change while it awaits one.
-        for ((topic_id, _), id) in unanswered {
+        for (TopicIdPartition { topic_id, .. }, id) in unanswered {
             self.replicas.handle_isr_response(&id, topic_id, Err(code));
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::TopicIdPartition;
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::MemberId;
 use strandline_coordinator::share::partition::acquire::ShareAcquireLimit;
@@ -22,7 +22,7 @@ pub(crate) struct ShareFetch<'a> {
     /// The request's session epoch.
     pub(crate) epoch: i32,
     /// The partitions to read, in this order.
-    pub(crate) partitions: &'a [(Uuid, i32)],
+    pub(crate) partitions: &'a [TopicIdPartition],
     pub(crate) acquire_limit: ShareAcquireLimit,
     pub(crate) min_bytes: usize,
     pub(crate) max_bytes: usize,
@@ -32,7 +32,7 @@ pub(crate) struct ShareFetch<'a> {
 /// The acquired records or the error for one partition.
 #[derive(Debug)]
 pub(crate) struct ShareFetchPartitionResult {
-    pub(crate) partition: (Uuid, i32),
+    pub(crate) partition: TopicIdPartition,
     pub(crate) result: Result<AcquiredBatches, ErrorCode>,
 }
 
@@ -124,8 +124,8 @@ impl SharePartitionManager {
         for partition in fetch.partitions {
             let key = SharePartitionKey {
                 group_id: fetch.group_id.to_owned(),
-                topic_id: partition.0,
-                partition: partition.1,
+                topic_id: partition.topic_id,
+                partition: partition.partition,
             };
             let leader = match self.get_or_load(&key).await {
                 Ok(leader) => leader,
@@ -173,7 +173,7 @@ impl SharePartitionManager {
 
 /// Returns the result for a failed partition, or `None` to hide an error that a later attempt may not hit. The Java
 /// client throws an exception on any error that it does not expect.
-fn error_result(partition: (Uuid, i32), code: ErrorCode) -> Option<ShareFetchPartitionResult> {
+fn error_result(partition: TopicIdPartition, code: ErrorCode) -> Option<ShareFetchPartitionResult> {
     let is_known = matches!(
         code,
         ErrorCode::NOT_LEADER_OR_FOLLOWER

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
-use strandline_common::ids::Uuid;
+use strandline_common::ids::TopicIdPartition;
 use strandline_coordinator::share::partition::MemberId;
 use strandline_protocol::ErrorCode;
 use strandline_replica::PartitionWaiter;
@@ -33,7 +33,7 @@ struct ShareSession {
     next_epoch: i32,
     connection_id: u64,
     /// The partitions in the order in which they are read.
-    partitions: Vec<(Uuid, i32)>,
+    partitions: Vec<TopicIdPartition>,
     /// The previous fetch's waiter, if that fetch is still waiting.
     waiter: Weak<PartitionWaiter>,
 }
@@ -43,14 +43,14 @@ struct ShareSession {
 pub(crate) struct ShareFetchContext {
     pub(crate) member: MemberId,
     /// The partitions to read, in this order.
-    pub(crate) partitions: Vec<(Uuid, i32)>,
+    pub(crate) partitions: Vec<TopicIdPartition>,
 }
 
 /// The changes in a ShareFetch request.
 #[derive(Debug, Default)]
 pub(crate) struct ShareSessionChanges {
-    pub(crate) added: Vec<(Uuid, i32)>,
-    pub(crate) forgotten: Vec<(Uuid, i32)>,
+    pub(crate) added: Vec<TopicIdPartition>,
+    pub(crate) forgotten: Vec<TopicIdPartition>,
     pub(crate) has_acknowledgements: bool,
 }
 
@@ -207,14 +207,19 @@ fn next(epoch: i32) -> i32 {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt;
+    use strandline_common::ids::Uuid;
 
     use super::*;
 
     const TOPIC: Uuid = Uuid([1; 16]);
 
+    fn partition(index: i32) -> TopicIdPartition {
+        TopicIdPartition { topic_id: TOPIC, partition: index }
+    }
+
     fn added(partitions: &[i32]) -> ShareSessionChanges {
         ShareSessionChanges {
-            added: partitions.iter().map(|index| (TOPIC, *index)).collect(),
+            added: partitions.iter().map(|index| TopicIdPartition { topic_id: TOPIC, partition: *index }).collect(),
             ..ShareSessionChanges::default()
         }
     }
@@ -224,14 +229,14 @@ mod tests {
         let sessions = ShareSessions::default();
         let fetch = |epoch, changes| sessions.fetch("g", "a", epoch, changes, 7, 2).map(|accepted| accepted.partitions);
         assert_eq!(fetch(1, ShareSessionChanges::default()), Err(ErrorCode::SHARE_SESSION_NOT_FOUND));
-        assert_eq!(fetch(0, added(&[0, 1])), Ok(vec![(TOPIC, 0), (TOPIC, 1)]));
+        assert_eq!(fetch(0, added(&[0, 1])), Ok(vec![partition(0), partition(1)]));
         assert_eq!(sessions.acknowledge("g", "a", 1), Ok(()));
         assert_eq!(fetch(1, ShareSessionChanges::default()), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
-        let forgotten = ShareSessionChanges { forgotten: vec![(TOPIC, 0)], ..added(&[0, 2, 3]) };
-        assert_eq!(fetch(2, forgotten), Ok(vec![(TOPIC, 2), (TOPIC, 3), (TOPIC, 1)]));
+        let forgotten = ShareSessionChanges { forgotten: vec![partition(0)], ..added(&[0, 2, 3]) };
+        assert_eq!(fetch(2, forgotten), Ok(vec![partition(2), partition(3), partition(1)]));
         let waiter = PartitionWaiter::new();
         assert!(!sessions.is_superseded("g", "a", 2, &waiter) && waiter.woken().now_or_never().is_none());
-        assert_eq!(fetch(3, ShareSessionChanges::default()), Ok(vec![(TOPIC, 3), (TOPIC, 1), (TOPIC, 2)]));
+        assert_eq!(fetch(3, ShareSessionChanges::default()), Ok(vec![partition(3), partition(1), partition(2)]));
         assert!(waiter.woken().now_or_never().is_some() && sessions.is_superseded("g", "a", 2, &waiter));
         assert_eq!(sessions.acknowledge("g", "a", 0), Err(ErrorCode::INVALID_SHARE_SESSION_EPOCH));
         assert_eq!(fetch(LAST, ShareSessionChanges::default()), Ok(Vec::new()));

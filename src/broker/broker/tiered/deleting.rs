@@ -59,7 +59,7 @@ impl RemoteSegments {
         self.topic_deletions.change(|directories| directories.extend(topics.iter().cloned().map(directory)));
 
         for (_, topic_id) in topics {
-            self.managers.lock().retain(|(id, _), _| *id != topic_id);
+            self.managers.lock().retain(|key, _| key.topic_id != topic_id);
             self.states.remove(topic_id);
             self.log_start_resolver.lock().remove(topic_id);
         }

@@ -9,21 +9,21 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use strandline_common::ids::{LeaderEpoch, Offset, TopicPartition, Uuid};
+use strandline_common::ids::{LeaderEpoch, Offset, TopicIdPartition, TopicPartition, Uuid};
 use strandline_log::TieredLogStart;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionSpec};
 use strandline_tiered::{RemoteLog, RemoteLogState, RemotePartitionDir, RemoteStorageError};
 
+use super::RemoteSegments;
 use super::loading::{self, SharedRemoteReadFuture};
-use super::{PartitionKey, RemoteSegments};
 
 /// Caches the starting state of empty leader logs. A start is `None` if the store has no records either.
 #[derive(Default)]
 pub(super) struct RemoteLogStartResolver {
     /// The resolved starts, each valid for one leader epoch.
-    resolved: HashMap<PartitionKey, (LeaderEpoch, Option<TieredLogStart>)>,
-    pending: HashMap<(PartitionKey, LeaderEpoch), PendingRemoteLogStartRead>,
+    resolved: HashMap<TopicIdPartition, (LeaderEpoch, Option<TieredLogStart>)>,
+    pending: HashMap<(TopicIdPartition, LeaderEpoch), PendingRemoteLogStartRead>,
 }
 
 /// A read in progress, and the deadline for requests that wait for it.
@@ -32,7 +32,7 @@ type PendingRemoteLogStartRead = (Duration, SharedRemoteReadFuture<Option<Tiered
 impl RemoteLogStartResolver {
     /// Removes the entries of a deleted topic.
     pub(super) fn remove(&mut self, topic_id: Uuid) {
-        self.resolved.retain(|(id, _), _| *id != topic_id);
+        self.resolved.retain(|key, _| key.topic_id != topic_id);
     }
 }
 
@@ -99,7 +99,7 @@ impl RemoteSegments {
         topic_id: Uuid,
         epoch: LeaderEpoch,
     ) -> Result<Option<TieredLogStart>, ErrorCode> {
-        let key = (topic_id, id.partition);
+        let key = TopicIdPartition { topic_id, partition: id.partition };
         let clock = &self.node.socket_clock;
 
         let (deadline, start) = {
@@ -137,7 +137,7 @@ impl RemoteSegments {
         epoch: LeaderEpoch,
     ) -> SharedRemoteReadFuture<Option<TieredLogStart>> {
         let this = self.clone();
-        let key = (name.topic_id, name.partition);
+        let key = TopicIdPartition { topic_id: name.topic_id, partition: name.partition };
         loading::spawn(&self.node.shutdown, async move {
             let start = this.read_start(&name, epoch).await;
 

@@ -26,7 +26,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_common::ids::{TopicIdPartition, TopicPartition, Uuid};
 use strandline_config::{ConfigValues, broker as key, topic as topic_key};
 use strandline_log::checkpoint;
 use strandline_log::fs::{FileSystem, SharedFs};
@@ -49,11 +49,8 @@ use cache::RemoteSegmentCache;
 use log_start::RemoteLogStartResolver;
 use states::RemoteLogStateCache;
 
-/// A partition by topic id and index.
-type PartitionKey = (Uuid, i32);
-
-fn key_of(partition: &Partition) -> PartitionKey {
-    (partition.topic_id(), partition.id().partition)
+fn key_of(partition: &Partition) -> TopicIdPartition {
+    TopicIdPartition { topic_id: partition.topic_id(), partition: partition.id().partition }
 }
 
 /// Manages this broker's remote segments in the object store.
@@ -66,7 +63,7 @@ pub(super) struct RemoteSegments {
     traffic: Arc<RemoteStorageTraffic>,
     states: Arc<RemoteLogStateCache>,
     /// The remote log managers of the partitions that this broker leads.
-    managers: Mutex<HashMap<PartitionKey, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
+    managers: Mutex<HashMap<TopicIdPartition, Arc<tokio::sync::Mutex<RemoteLogManager>>>>,
     /// The starting state of empty leader logs.
     log_start_resolver: Mutex<RemoteLogStartResolver>,
     /// The topics that existed when this broker started.

@@ -7,13 +7,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_common::ids::{TopicIdPartition, TopicPartition, Uuid};
 use strandline_metadata::MetadataImage;
 use strandline_replica::Partition;
 use strandline_tiered::{RemoteLogState, RemotePartitionDir, RemoteSegmentStore, RemoteStorageError};
 
+use super::key_of;
 use super::loading::{self, SharedRemoteReadFuture};
-use super::{PartitionKey, key_of};
 use crate::ObjectStoreCheckpoint;
 use crate::metadata::ClusterMetadata;
 use crate::node::LocalNode;
@@ -24,7 +24,7 @@ pub(super) struct RemoteLogStateCache {
     metadata: Arc<ClusterMetadata>,
     files: RemoteSegmentStore,
     checkpoint: Arc<ObjectStoreCheckpoint>,
-    entries: Mutex<HashMap<PartitionKey, CachedRemoteLogState>>,
+    entries: Mutex<HashMap<TopicIdPartition, CachedRemoteLogState>>,
 }
 
 #[derive(Default, Clone)]
@@ -64,7 +64,7 @@ impl RemoteLogStateCache {
 
     /// Removes the entries of a deleted topic.
     pub(super) fn remove(&self, topic_id: Uuid) {
-        self.entries.lock().retain(|(id, _), _| *id != topic_id);
+        self.entries.lock().retain(|key, _| key.topic_id != topic_id);
     }
 
     /// Returns a partition's cached state if `is_sufficient` accepts it, or else the newest state in the store.

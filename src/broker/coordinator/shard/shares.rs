@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_common::ids::{Offset, Timestamp, Uuid};
+use strandline_common::ids::{Offset, Timestamp, TopicIdPartition, Uuid};
 use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
@@ -43,8 +43,16 @@ const RETRY_MS: i64 = 1_000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareOffsetsChangeResult(pub Result<(), ErrorCode>);
 
-/// An offset reset from an admin client: the topic ID and partition, the topic name, and the new start offset.
-pub type SharePartitionOffsetReset = ((Uuid, i32), String, Offset);
+/// An offset reset from an admin client.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SharePartitionOffsetReset {
+    /// The partition to reset.
+    pub id: TopicIdPartition,
+    /// The name of its topic.
+    pub topic_name: String,
+    /// The new start offset.
+    pub start_offset: Offset,
+}
 
 /// A request, timer or share coordinator response for a share group.
 #[derive(Debug)]
@@ -63,7 +71,7 @@ pub(super) enum ShareGroupEvent {
 #[derive(Debug)]
 enum DeferredShareGroupReply {
     Assignment(TypedPendingRequestId<ShareHeartbeatResult>, String),
-    OffsetsAltered(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<(Uuid, i32)>),
+    OffsetsAltered(TypedPendingRequestId<ShareOffsetsChangeResult>, Vec<TopicIdPartition>),
     OffsetsDeleted(TypedPendingRequestId<ShareOffsetsChangeResult>, BTreeSet<Uuid>),
     GroupDeleted(TypedPendingRequestId<Vec<DeleteGroupOutcome>>),
 }
@@ -219,9 +227,11 @@ impl GroupCoordinatorShard {
             }
             ShareGroupEvent::AlterOffsets(token, partitions) => {
                 let moves = self.shares.offset_resets.entry(group_id.to_owned()).or_default();
-                moves.extend(partitions.iter().map(|(partition, _, offset)| (*partition, *offset)));
-                let moved = partitions.iter().map(|(partition, ..)| *partition).collect();
-                change.reset_states(partitions.into_iter().map(|((topic, index), name, _)| (topic, name, index)));
+                moves.extend(partitions.iter().map(|reset| (reset.id, reset.start_offset)));
+                let moved = partitions.iter().map(|reset| reset.id).collect();
+                change.reset_states(
+                    partitions.into_iter().map(|reset| (reset.id.topic_id, reset.topic_name, reset.id.partition)),
+                );
                 let deferred = DeferredShareGroupReply::OffsetsAltered(token, moved);
                 self.write_share_change(change, no_member, no_immediate_reply, Some(deferred), step, now);
             }
@@ -449,7 +459,7 @@ impl GroupCoordinatorShard {
 
         let mut still_waiting = Vec::new();
         for deferred in deferred_replies_of_group {
-            let is_initializing = |(topic, index): &(Uuid, i32)| {
+            let is_initializing = |TopicIdPartition { topic_id: topic, partition: index }: &TopicIdPartition| {
                 group.state_partitions.initializing.get(topic).is_some_and(|(_, partitions)| partitions.contains(index))
             };
             match deferred {

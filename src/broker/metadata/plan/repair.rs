@@ -12,7 +12,7 @@
 
 use std::collections::HashMap;
 
-use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Uuid};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicIdPartition, Uuid};
 
 use super::change::min_in_sync;
 use super::failover::{change_of, first_ready};
@@ -48,13 +48,15 @@ pub enum ReplicaRepairAction {
 /// The latest damage reports of all brokers.
 #[derive(Debug, Default)]
 pub struct CorruptReplicaReports {
-    by_broker: HashMap<NodeId, HashMap<(Uuid, i32), CorruptReplicaReport>>,
+    by_broker: HashMap<NodeId, HashMap<TopicIdPartition, CorruptReplicaReport>>,
 }
 
 impl CorruptReplicaReports {
     /// Replaces a broker's reports.
     pub fn update(&mut self, broker: NodeId, reports: &[CorruptReplicaReport]) {
-        let by_partition = reports.iter().map(|report| ((report.topic_id, report.partition), *report));
+        let by_partition = reports
+            .iter()
+            .map(|report| (TopicIdPartition { topic_id: report.topic_id, partition: report.partition }, *report));
         self.by_broker.insert(broker, by_partition.collect());
     }
 
@@ -87,7 +89,7 @@ impl CorruptReplicaReports {
         let topic = image.topic_by_id(report.topic_id)?;
         let index = usize::try_from(report.partition).ok()?;
         let partition = topic.partitions.get(index).filter(|partition| partition.replicas.contains(&broker))?;
-        let key = (report.topic_id, report.partition);
+        let key = TopicIdPartition { topic_id: report.topic_id, partition: report.partition };
 
         let missing_before = |node: &NodeId| self.by_broker.get(node)?.get(&key)?.missing_before;
         // If every replica lacks these leading segments, there is no copy to restore them from.

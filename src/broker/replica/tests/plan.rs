@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use strandline_common::ids::{Offset, Uuid};
+use strandline_common::ids::{Offset, TopicIdPartition, Uuid};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::FetchRequest;
 
 use super::super::following::FetchPosition;
-use super::super::session::{FetchLimits, FollowerFetchPlan, PartitionKey};
+use super::super::session::{FetchLimits, FollowerFetchPlan};
 
-const A: PartitionKey = (Uuid([1; 16]), 0);
-const B: PartitionKey = (Uuid([1; 16]), 1);
-const C: PartitionKey = (Uuid([2; 16]), 0);
+const A: TopicIdPartition = TopicIdPartition { topic_id: Uuid([1; 16]), partition: 0 };
+const B: TopicIdPartition = TopicIdPartition { topic_id: Uuid([1; 16]), partition: 1 };
+const C: TopicIdPartition = TopicIdPartition { topic_id: Uuid([2; 16]), partition: 0 };
 const START: Duration = Duration::from_secs(100);
 
 fn at(offset: Offset) -> FetchPosition {
     FetchPosition { leader_epoch: 3, offset, last_fetched_epoch: 2, log_start_offset: 0, high_watermark: offset }
 }
 
-fn plan(keys: &[PartitionKey]) -> FollowerFetchPlan {
+fn plan(keys: &[TopicIdPartition]) -> FollowerFetchPlan {
     let mut plan = FollowerFetchPlan::new(FetchLimits::default());
     keys.iter().for_each(|key| plan.follow(*key, at(0), false));
     plan
@@ -29,18 +29,24 @@ fn next_request(plan: &mut FollowerFetchPlan, now: Duration) -> Option<FetchRequ
 }
 
 /// Returns the partitions in a request, with their fetch offsets.
-fn named(request: &FetchRequest) -> Vec<(PartitionKey, Offset)> {
+fn named(request: &FetchRequest) -> Vec<(TopicIdPartition, Offset)> {
     let topics = request.topics.iter();
     topics
         .flat_map(|topic| {
-            topic.partitions.iter().map(|requested| ((topic.topic_id, requested.partition), requested.fetch_offset))
+            topic.partitions.iter().map(|requested| {
+                (TopicIdPartition { topic_id: topic.topic_id, partition: requested.partition }, requested.fetch_offset)
+            })
         })
         .collect()
 }
 
-fn left(request: &FetchRequest) -> Vec<PartitionKey> {
+fn left(request: &FetchRequest) -> Vec<TopicIdPartition> {
     let topics = request.forgotten_topics_data.iter();
-    topics.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect()
+    topics
+        .flat_map(|topic| {
+            topic.partitions.iter().map(|index| TopicIdPartition { topic_id: topic.topic_id, partition: *index })
+        })
+        .collect()
 }
 
 #[test]

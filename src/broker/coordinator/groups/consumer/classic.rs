@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use strandline_common::ids::Timestamp;
+use strandline_common::ids::{Timestamp, TopicIdPartition};
 use strandline_metadata::MetadataImage;
 use strandline_protocol::embedded::{self, Assignment, Subscription, TopicIndexes};
 use strandline_protocol::{DecodeError, ErrorCode, Str};
@@ -34,7 +34,11 @@ use crate::groups::classic::sync::{ClassicSyncRequest, SyncGroupReply};
 /// Converts a classic member's partitions from topic names to topic IDs. Skips deleted topics.
 pub(super) fn by_id(topics: &[TopicIndexes], image: &MetadataImage) -> OwnedPartitions {
     let known = topics.iter().filter_map(|topic| Some((image.topic(&topic.topic)?.id, &topic.partitions)));
-    known.flat_map(|(id, partitions)| partitions.iter().map(move |index| (id, *index))).collect()
+    known
+        .flat_map(|(id, partitions)| {
+            partitions.iter().map(move |index| TopicIdPartition { topic_id: id, partition: *index })
+        })
+        .collect()
 }
 
 /// Converts a JoinGroup request to the equivalent consumer heartbeat.

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::ids::{Timestamp, TopicIdPartition, Uuid};
 
 use super::PartitionsByTopic;
 use super::records::{
@@ -54,7 +54,7 @@ pub struct ConsumerGroup {
     /// The subscribed regular expressions, with the topics that match.
     pub resolved_regexes: BTreeMap<String, Arc<ResolvedTopicRegex>>,
     /// The member that holds each partition, either assigned or pending revocation.
-    partition_owners: BTreeMap<(Uuid, i32), String>,
+    partition_owners: BTreeMap<TopicIdPartition, String>,
     /// The subscribed topics as of the last heartbeat. Not persisted in the log.
     pub topics: Arc<BTreeMap<String, SubscribedTopic>>,
     /// When the epoch last changed on this broker.
@@ -128,7 +128,7 @@ impl ConsumerGroup {
     }
 
     /// Returns the member that holds a partition.
-    pub fn partition_owner(&self, partition: (Uuid, i32)) -> Option<&str> {
+    pub fn partition_owner(&self, partition: TopicIdPartition) -> Option<&str> {
         self.partition_owners.get(&partition).map(String::as_str)
     }
 

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::ids::{Timestamp, TopicIdPartition};
 use strandline_config::IntMs;
 use strandline_config::{ConfigValues, Key, broker as key, group};
 use strandline_metadata::MetadataImage;
@@ -323,7 +323,7 @@ fn only_changes_subscription(request: &ConsumerHeartbeat, before: &ConsumerGroup
 /// Returns the assigned partitions by topic.
 pub(super) fn by_topic(current: &ConsumerMemberAssignment) -> PartitionsByTopic {
     let mut topics = PartitionsByTopic::new();
-    for (topic, partition) in current.assigned.keys() {
+    for TopicIdPartition { topic_id: topic, partition } in current.assigned.keys() {
         topics.entry(*topic).or_default().insert(*partition);
     }
     topics
@@ -437,7 +437,7 @@ fn find(
     };
 
     let epoch = member.current.epoch;
-    let is_assigned = |partition: &(Uuid, i32)| member.current.assigned.contains_key(partition);
+    let is_assigned = |partition: &TopicIdPartition| member.current.assigned.contains_key(partition);
     // A member that missed the response with its new epoch still sends the previous one. Accept that unless it claims
     // partitions that are not assigned to it.
     let has_lost_response = request.epoch == member.current.previous_epoch

@@ -1,5 +1,6 @@
 //! Implements `GroupOperations` for consumer groups: offset validation, listing, expiry and deletion.
 
+use strandline_common::ids::TopicIdPartition;
 use strandline_protocol::ErrorCode;
 
 use super::group::ConsumerGroup;
@@ -46,7 +47,8 @@ impl GroupOperations for ConsumerGroup {
         }
 
         let has_held = |topic_id, partition| {
-            let since = current.assigned.get(&(topic_id, partition)).or(current.revoked.get(&(topic_id, partition)));
+            let key = TopicIdPartition { topic_id, partition };
+            let since = current.assigned.get(&key).or(current.revoked.get(&key));
             since.is_some_and(|since| *since <= request.generation_id)
         };
         let has_held_all = request.topics.iter().all(|topic| {

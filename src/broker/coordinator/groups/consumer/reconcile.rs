@@ -10,13 +10,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 
 use super::group::{ConsumerGroup, ConsumerGroupMember};
 use super::records::{ConsumerMemberAssignment, MemberReconciliationState};
 
 /// Partitions that a member owns.
-pub type OwnedPartitions = BTreeSet<(Uuid, i32)>;
+pub type OwnedPartitions = BTreeSet<TopicIdPartition>;
 
 /// Computes a member's next assignment. `owned` lists the partitions that the member reports owning. `None` means that
 /// it sent no report, so no revocation is acknowledged.
@@ -53,7 +53,7 @@ fn topics_of(group: &ConsumerGroup, member: &ConsumerGroupMember) -> BTreeSet<Uu
 
 fn has_only_subscribed(group: &ConsumerGroup, member: &ConsumerGroupMember) -> bool {
     let topics = topics_of(group, member);
-    member.current.assigned.keys().all(|(topic, _)| topics.contains(topic))
+    member.current.assigned.keys().all(|partition| topics.contains(&partition.topic_id))
 }
 
 /// Moves a member one step toward its target assignment. The member stays at its epoch until it has revoked the
@@ -66,13 +66,15 @@ fn towards_target(
 ) -> ConsumerMemberAssignment {
     let current = &member.current;
     let topics = topics_of(group, member);
-    let target: BTreeSet<(Uuid, i32)> = group
+    let target: BTreeSet<TopicIdPartition> = group
         .target_assignment
         .get(member_id)
         .into_iter()
         .flat_map(|target| target.iter())
         .filter(|(topic, _)| topics.contains(topic))
-        .flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
+        .flat_map(|(topic, partitions)| {
+            partitions.iter().map(|partition| TopicIdPartition { topic_id: *topic, partition: *partition })
+        })
         .collect();
 
     let (mut assigned, revoked): (BTreeMap<_, _>, BTreeMap<_, _>) = current

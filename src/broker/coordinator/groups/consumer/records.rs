@@ -14,7 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use strandline_common::ids::{Timestamp, Uuid};
+use strandline_common::ids::{Timestamp, TopicIdPartition, Uuid};
 use strandline_protocol::{DecodeError, EncodeError, Str, message};
 
 use super::PartitionsByTopic;
@@ -172,9 +172,9 @@ pub struct ConsumerMemberAssignment {
     /// The member's reconciliation state.
     pub state: MemberReconciliationState,
     /// The partitions that the member may use, with the epoch at which each was assigned.
-    pub assigned: BTreeMap<(Uuid, i32), i32>,
+    pub assigned: BTreeMap<TopicIdPartition, i32>,
     /// The partitions that the member must revoke.
-    pub revoked: BTreeMap<(Uuid, i32), i32>,
+    pub revoked: BTreeMap<TopicIdPartition, i32>,
 }
 
 /// A member's progress towards its target assignment.
@@ -383,9 +383,9 @@ fn subscription(value: MemberValue) -> ConsumerMemberMetadata {
 }
 
 /// Groups partitions and their assignment epochs by topic. The map's order keeps each topic's partitions adjacent.
-fn by_topic(partitions: &BTreeMap<(Uuid, i32), i32>) -> Vec<CurrentPartitions> {
+fn by_topic(partitions: &BTreeMap<TopicIdPartition, i32>) -> Vec<CurrentPartitions> {
     let mut topics: Vec<CurrentPartitions> = Vec::new();
-    for ((topic_id, partition), epoch) in partitions {
+    for (TopicIdPartition { topic_id, partition }, epoch) in partitions {
         if topics.last().is_none_or(|last| last.topic_id != *topic_id) {
             topics.push(CurrentPartitions {
                 topic_id: *topic_id,
@@ -403,11 +403,16 @@ fn by_topic(partitions: &BTreeMap<(Uuid, i32), i32>) -> Vec<CurrentPartitions> {
 
 /// Returns each partition with its assignment epoch. Older records have no assignment epochs, and default to
 /// `member_epoch`.
-fn with_epochs(topics: &[CurrentPartitions], member_epoch: i32) -> BTreeMap<(Uuid, i32), i32> {
+fn with_epochs(topics: &[CurrentPartitions], member_epoch: i32) -> BTreeMap<TopicIdPartition, i32> {
     let partitions = topics.iter().flat_map(|topic| {
         let epochs = topic.assignment_epochs.as_deref().unwrap_or_default();
         let partitions = topic.partitions.iter().enumerate();
-        partitions.map(|(at, index)| ((topic.topic_id, *index), epochs.get(at).copied().unwrap_or(member_epoch)))
+        partitions.map(|(at, index)| {
+            (
+                TopicIdPartition { topic_id: topic.topic_id, partition: *index },
+                epochs.get(at).copied().unwrap_or(member_epoch),
+            )
+        })
     });
     partitions.collect()
 }
@@ -420,7 +425,7 @@ mod tests {
 
     #[test]
     fn member_state_round_trips_in_kafka_and_legacy_encodings() {
-        let partitions = BTreeMap::from([((Uuid::random(), 0), 3)]);
+        let partitions = BTreeMap::from([(TopicIdPartition { topic_id: Uuid::random(), partition: 0 }, 3)]);
         let earlier = [
             (MemberReconciliationState::Stable, 1),
             (MemberReconciliationState::Unrevoked, 2),

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 
 use crate::groups::consumer::PartitionsByTopic;
 
@@ -47,27 +47,31 @@ fn assign_up_to(
     let first = topics.next();
     let has_uniform_subscriptions = topics.all(|topics| Some(topics) == first);
     // A pool is a set of partitions that are balanced together. If subscriptions differ, each topic is its own pool.
-    let pools: Vec<Vec<(Uuid, i32)>> = if has_uniform_subscriptions {
+    let pools: Vec<Vec<TopicIdPartition>> = if has_uniform_subscriptions {
         vec![flatten_partitions(partitions.iter())]
     } else {
         partitions.iter().map(|topic| flatten_partitions([topic].into_iter())).collect()
     };
 
     for mut pool in pools {
-        pool.retain(|(topic, _)| members.values().any(|member| member.topics.contains(topic)));
-        let Some((topic, _)) = pool.first() else { continue };
+        pool.retain(|partition| members.values().any(|member| member.topics.contains(&partition.topic_id)));
+        let Some(TopicIdPartition { topic_id: topic, .. }) = pool.first() else { continue };
         // All topics of a pool have the same subscribers.
         let readers: Vec<(&String, &ShareAssignorMember)> =
             members.iter().filter(|(_, member)| member.topics.contains(topic)).collect();
-        for (id, (topic, partition)) in assign_pool(max_per_member, &readers, &pool) {
+        for (id, TopicIdPartition { topic_id: topic, partition }) in assign_pool(max_per_member, &readers, &pool) {
             assigned.entry(id.clone()).or_default().entry(topic).or_default().insert(partition);
         }
     }
     assigned
 }
 
-fn flatten_partitions<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<(Uuid, i32)> {
-    topics.flat_map(|(topic, partitions)| partitions.iter().map(|partition| (*topic, *partition))).collect()
+fn flatten_partitions<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i32>)>) -> Vec<TopicIdPartition> {
+    topics
+        .flat_map(|(topic, partitions)| {
+            partitions.iter().map(|partition| TopicIdPartition { topic_id: *topic, partition: *partition })
+        })
+        .collect()
 }
 
 /// Spreads the partitions in `pool` evenly over `readers`, and returns pairs of member ID and partition. Several
@@ -75,8 +79,8 @@ fn flatten_partitions<'a>(topics: impl Iterator<Item = (&'a Uuid, &'a BTreeSet<i
 fn assign_pool<'a>(
     max_per_member: usize,
     readers: &[(&'a String, &ShareAssignorMember)],
-    pool: &[(Uuid, i32)],
-) -> Vec<(&'a String, (Uuid, i32))> {
+    pool: &[TopicIdPartition],
+) -> Vec<(&'a String, TopicIdPartition)> {
     if readers.is_empty() || pool.is_empty() {
         return Vec::new();
     }
@@ -88,8 +92,8 @@ fn assign_pool<'a>(
     let base_quota = slots / readers.len();
     let remainder = slots % readers.len();
 
-    let mut member_counts: BTreeMap<(Uuid, i32), usize> = pool.iter().map(|partition| (*partition, 0)).collect();
-    let mut held: Vec<BTreeSet<(Uuid, i32)>> = vec![BTreeSet::new(); readers.len()];
+    let mut member_counts: BTreeMap<TopicIdPartition, usize> = pool.iter().map(|partition| (*partition, 0)).collect();
+    let mut held: Vec<BTreeSet<TopicIdPartition>> = vec![BTreeSet::new(); readers.len()];
     // Members keep their partitions up to their quota. The first `remainder` members to exceed it may keep one
     // extra.
     let mut extra_slots = remainder;
@@ -121,8 +125,8 @@ fn assign_pool<'a>(
 
     // The result may still be uneven, because a member cannot take the same partition twice. Move partitions to balance
     // it.
-    let largest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).max_by_key(|index| held[*index].len());
-    let smallest = |held: &[BTreeSet<(Uuid, i32)>]| (0..held.len()).min_by_key(|index| held[*index].len());
+    let largest = |held: &[BTreeSet<TopicIdPartition>]| (0..held.len()).max_by_key(|index| held[*index].len());
+    let smallest = |held: &[BTreeSet<TopicIdPartition>]| (0..held.len()).min_by_key(|index| held[*index].len());
     while let (Some(from), Some(to)) = (largest(&held), smallest(&held))
         && held[from].len() > held[to].len() + 1
         && let Some(partition) = held[from].difference(&held[to]).next().copied()

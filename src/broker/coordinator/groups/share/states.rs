@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use strandline_common::ids::{Offset, Uuid};
+use strandline_common::ids::{Offset, TopicIdPartition, Uuid};
 
 use super::group::ShareGroupChange;
 use super::records::{NamedTopicPartitions, ShareGroupRecord, ShareStatePartitionMetadata};
@@ -25,14 +25,14 @@ pub enum ShareCoordinatorRpc {
         /// The group epoch.
         epoch: i32,
         /// The start position of each partition.
-        partitions: BTreeMap<(Uuid, i32), ShareStartPosition>,
+        partitions: BTreeMap<TopicIdPartition, ShareStartPosition>,
     },
     /// Deletes the state of these partitions.
     Delete {
         /// The group ID.
         group_id: String,
         /// The partitions, ordered by topic.
-        partitions: Vec<(Uuid, i32)>,
+        partitions: Vec<TopicIdPartition>,
     },
 }
 
@@ -55,7 +55,7 @@ pub enum ShareCoordinatorRpcResult {
         /// The group ID.
         group_id: String,
         /// The partitions.
-        partitions: Vec<(Uuid, i32)>,
+        partitions: Vec<TopicIdPartition>,
     },
     /// The state of these topics was deleted.
     Deleted {
@@ -78,7 +78,7 @@ impl ShareCoordinatorRpcResult {
 
 /// Pending offset resets from an admin client. They are lost if the coordinator moves, and the partitions then keep
 /// their old state.
-pub type ShareOffsetResets = BTreeMap<(Uuid, i32), Offset>;
+pub type ShareOffsetResets = BTreeMap<TopicIdPartition, Offset>;
 
 impl ShareStatePartitionMetadata {
     /// Returns the next RPC that the group needs, or `None` if no state is being initialized or deleted.
@@ -88,21 +88,26 @@ impl ShareStatePartitionMetadata {
             // A topic's partitions stay in `initialized` or `initializing` until its deletion completes.
             let partitions = self.deleting.keys().flat_map(|topic| {
                 let known = [&self.initialized, &self.initializing].into_iter().filter_map(|named| named.get(topic));
-                known.flat_map(|(_, partitions)| partitions.iter().map(|partition| (*topic, *partition)))
+                known.flat_map(|(_, partitions)| {
+                    partitions.iter().map(|partition| TopicIdPartition { topic_id: *topic, partition: *partition })
+                })
             });
             return Some(ShareCoordinatorRpc::Delete { partitions: partitions.collect(), group_id });
         }
 
-        let start_position = |topic: &Uuid, partition: i32| match resets.get(&(*topic, partition)) {
-            Some(offset) => ShareStartPosition::Moved(*offset),
-            // Partitions were added to the topic. Start them at offset 0, so that no record is skipped.
-            None if self.initialized.contains_key(topic) => ShareStartPosition::Offset(0),
-            None => ShareStartPosition::Reset,
-        };
+        let start_position =
+            |topic: &Uuid, partition: i32| match resets.get(&TopicIdPartition { topic_id: *topic, partition }) {
+                Some(offset) => ShareStartPosition::Moved(*offset),
+                // Partitions were added to the topic. Start them at offset 0, so that no record is skipped.
+                None if self.initialized.contains_key(topic) => ShareStartPosition::Offset(0),
+                None => ShareStartPosition::Reset,
+            };
 
         let mut partitions = BTreeMap::new();
         for (topic, (_, indexes)) in &self.initializing {
-            partitions.extend(indexes.iter().map(|index| ((*topic, *index), start_position(topic, *index))));
+            partitions.extend(indexes.iter().map(|index| {
+                (TopicIdPartition { topic_id: *topic, partition: *index }, start_position(topic, *index))
+            }));
         }
         (!partitions.is_empty()).then_some(ShareCoordinatorRpc::Create { group_id, epoch, partitions })
     }
@@ -134,7 +139,7 @@ impl ShareGroupChange {
         let mut states = ShareStatePartitionMetadata::clone(&self.group.state_partitions);
         match result {
             ShareCoordinatorRpcResult::Created { partitions, .. } => {
-                for (topic, index) in partitions {
+                for TopicIdPartition { topic_id: topic, partition: index } in partitions {
                     let Some((name, waiting)) = states.initializing.get_mut(topic) else { continue };
                     if waiting.remove(index) {
                         let name = name.clone();

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use strandline_common::ids::TopicIdPartition;
 use strandline_metadata::records::{ConfigRecord, PartitionRecord, TopicRecord};
 use strandline_metadata::{MetadataImage, MetadataRecord, ResourceType};
 
@@ -68,7 +69,9 @@ impl Reader {
                 self.epoch = reply.epoch;
                 self.reports = false;
                 if let Some(assignment) = &reply.assignment {
-                    let partitions = assignment.iter().flat_map(|(id, all)| all.iter().map(|index| (*id, *index)));
+                    let partitions = assignment.iter().flat_map(|(id, all)| {
+                        all.iter().map(|index| TopicIdPartition { topic_id: *id, partition: *index })
+                    });
                     let owned: OwnedPartitions = partitions.collect();
                     self.reports = owned != self.owned;
                     self.owned = owned;
@@ -81,7 +84,7 @@ impl Reader {
     }
 
     pub(super) fn partitions(&self) -> Vec<i32> {
-        self.owned.iter().map(|(_, partition)| *partition).collect()
+        self.owned.iter().map(|owned| owned.partition).collect()
     }
 }
 
@@ -290,7 +293,7 @@ fn subscription_change_takes_effect_with_the_next_heartbeat() {
     let changed = world.consumer_heartbeat(ConsumerHeartbeat { topics, ..a.request() }, &image).unwrap();
     assert_eq!(changed.assignment, None, "the client may change its mind at once");
     settle(&mut world, &image, &mut [&mut a]);
-    assert_eq!(a.owned, OwnedPartitions::from([(OTHER, 0)]));
+    assert_eq!(a.owned, OwnedPartitions::from([TopicIdPartition { topic_id: OTHER, partition: 0 }]));
 }
 
 #[test]

@@ -34,7 +34,7 @@ impl World {
         let Some(ShareCoordinatorRpc::Create { group_id, partitions, .. }) = self.calls.pop() else {
             panic!("no state is to be created")
         };
-        let created = partitions.iter().map(|((_, index), start_position)| (*index, *start_position)).collect();
+        let created = partitions.iter().map(|(id, start_position)| (id.partition, *start_position)).collect();
         let answer = ShareCoordinatorRpcResult::Created { group_id, partitions: partitions.into_keys().collect() };
         let step = self.shard.on_answer(answer, self.now);
         self.take(step);
