@@ -157,7 +157,9 @@ impl Client<'_> {
 
     pub(crate) async fn call<R: Request>(&self, request: &R, version: i16) -> R::Response {
         match self.reply(request, version).await {
-            ResponseAction::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
+            ResponseAction::Send(frame) => {
+                decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().message
+            }
             other => panic!("{} {version}: {other:?}", R::KEY),
         }
     }
@@ -445,7 +447,7 @@ async fn forwarded_request_uses_the_original_clients_permissions() {
         };
         let response = server.controller_client(node).call(&envelope, 0).await;
         let response_data = response.response_data.ok_or(response.error_code)?;
-        let deleted = decode_response::<DeleteTopicsRequest>(response_data, 6).unwrap().1;
+        let deleted = decode_response::<DeleteTopicsRequest>(response_data, 6).unwrap().message;
         Ok::<_, ErrorCode>(deleted.responses[0].error_code)
     };
     assert_eq!(forward("other", "admin").await, Ok(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));

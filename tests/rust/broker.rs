@@ -9,7 +9,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::messages::find_coordinator::FindCoordinatorRequest;
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
-use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
+use strandline_protocol::{DecodedResponse, ErrorCode, Records, Request, Str, decode_response, encode_request};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -33,7 +33,7 @@ impl Client {
         self.stream.write_all(&frame.into_bytes()).await.unwrap();
     }
 
-    async fn receive<R: Request>(&mut self, version: i16) -> (i32, R::Response) {
+    async fn receive<R: Request>(&mut self, version: i16) -> DecodedResponse<R::Response> {
         let length = self.stream.read_i32().await.unwrap();
         let mut frame = vec![0; usize::try_from(length).unwrap()];
         self.stream.read_exact(&mut frame).await.unwrap();
@@ -42,7 +42,7 @@ impl Client {
 
     async fn ask<R: Request>(&mut self, request: &R, version: i16) -> R::Response {
         self.send(request, version).await;
-        let (correlation_id, response) = self.receive::<R>(version).await;
+        let DecodedResponse { correlation_id, message: response } = self.receive::<R>(version).await;
         assert_eq!(correlation_id, self.correlation_id);
         response
     }
@@ -137,7 +137,7 @@ async fn append_wakes_a_waiting_fetch() {
     reader.send(&fetch("t", 0, 600_000), 11).await;
     let mut writer = Client::connect(&broker).await;
     writer.ask(&produce("t", &["late"]), 9).await;
-    let (_, fetched) = reader.receive::<FetchRequest>(11).await;
+    let fetched = reader.receive::<FetchRequest>(11).await.message;
     assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["late"]);
     broker.stop().await.unwrap();
 }
@@ -155,13 +155,13 @@ async fn find_coordinator_completes_only_the_long_polls_queued_before_it() {
     client.send(&fetch("t", 0, 600_000), 11).await;
     for _ in 0..2 {
         let response = client.receive::<FetchRequest>(11);
-        let (_, fetched) = tokio::time::timeout(Duration::from_secs(60), response).await.unwrap();
+        let fetched = tokio::time::timeout(Duration::from_secs(60), response).await.unwrap().message;
         assert_eq!(fetched.responses[0].partitions[0].error_code, ErrorCode::NONE);
     }
     client.receive::<FindCoordinatorRequest>(2).await;
 
     Client::connect(&broker).await.ask(&produce("t", &["late"]), 9).await;
-    let (_, fetched) = client.receive::<FetchRequest>(11).await;
+    let fetched = client.receive::<FetchRequest>(11).await.message;
     assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["late"]);
     broker.stop().await.unwrap();
 }
@@ -180,7 +180,7 @@ async fn find_coordinator_does_not_complete_fetch_with_large_min_bytes() {
     writer.ask(&produce("t", &["small"]), 9).await;
     writer.ask(&produce("t", &[&large]), 9).await;
 
-    let (_, fetched) = client.receive::<FetchRequest>(11).await;
+    let fetched = client.receive::<FetchRequest>(11).await.message;
     assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["small", &large]);
     broker.stop().await.unwrap();
 }
@@ -195,8 +195,8 @@ async fn responses_are_sent_in_request_order() {
     client.send(&produce("t", &["second"]), 9).await;
     // As in Kafka, the produce request is queued behind the fetch, so the other connection's record is appended first.
     Client::connect(&broker).await.ask(&produce("t", &["first"]), 9).await;
-    let (first, fetched) = client.receive::<FetchRequest>(11).await;
-    let (second, produced) = client.receive::<ProduceRequest>(9).await;
+    let DecodedResponse { correlation_id: first, message: fetched } = client.receive::<FetchRequest>(11).await;
+    let DecodedResponse { correlation_id: second, message: produced } = client.receive::<ProduceRequest>(9).await;
     assert_eq!(values(&fetched.responses[0].partitions[0].records.clone().unwrap()), ["first"]);
     assert_eq!((second, produced.responses[0].partition_responses[0].base_offset), (first + 1, 1));
     broker.stop().await.unwrap();
@@ -215,7 +215,7 @@ async fn pipelined_produce_requests_are_appended_in_order() {
             client.send(&produce(&topic, &[value]), 9).await;
         }
         for offset in 0..3 {
-            let (_, produced) = client.receive::<ProduceRequest>(9).await;
+            let produced = client.receive::<ProduceRequest>(9).await.message;
             assert_eq!(produced.responses[0].partition_responses[0].base_offset, offset);
         }
         let fetched = client.ask(&fetch(&topic, 0, 0), 11).await;
@@ -261,7 +261,7 @@ async fn unsupported_api_versions_request_gets_a_version_0_response() {
     // The version follows the length and the API key.
     frame[6..8].copy_from_slice(&99i16.to_be_bytes());
     client.stream.write_all(&frame).await.unwrap();
-    let (_, response): (i32, ApiVersionsResponse) = client.receive::<ApiVersionsRequest>(0).await;
+    let response: ApiVersionsResponse = client.receive::<ApiVersionsRequest>(0).await.message;
     assert_eq!(response.error_code, ErrorCode::UNSUPPORTED_VERSION);
     broker.stop().await.unwrap();
 }

@@ -97,7 +97,8 @@ async fn forwarded_request_from_token_authenticated_client_is_rejected() {
             client_host_address: vec![127, 0, 0, 1].into(),
         };
         let reply = server.controller_client("admin").call(&envelope, 0).await;
-        let response = decode_response::<CreateDelegationTokenRequest>(reply.response_data.unwrap(), 3).unwrap().1;
+        let response =
+            decode_response::<CreateDelegationTokenRequest>(reply.response_data.unwrap(), 3).unwrap().message;
         assert_eq!(response.error_code, expected);
     }
 }

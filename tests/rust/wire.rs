@@ -12,7 +12,7 @@ use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTo
 use strandline_protocol::messages::produce::{
     PartitionProduceData, PartitionProduceResponse, ProduceRequest, TopicProduceData,
 };
-use strandline_protocol::{ErrorCode, Records, Request, decode_response, encode_request};
+use strandline_protocol::{DecodedResponse, ErrorCode, Records, Request, decode_response, encode_request};
 use strandline_record::{BatchBuilder, BatchOptions, batches};
 
 /// The read timeout, which makes a test fail instead of hanging when no response arrives.
@@ -40,7 +40,8 @@ impl Wire {
         self.stream.read_exact(&mut length)?;
         let mut frame = vec![0; i32::from_be_bytes(length) as usize];
         self.stream.read_exact(&mut frame)?;
-        let (correlation_id, response) = decode_response::<R>(Bytes::from(frame), version).unwrap();
+        let DecodedResponse { correlation_id, message: response } =
+            decode_response::<R>(Bytes::from(frame), version).unwrap();
         assert_eq!(correlation_id, 7);
         Ok(response)
     }

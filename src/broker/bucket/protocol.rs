@@ -35,6 +35,13 @@ const MAX_CONFLICTS: usize = 20;
 /// The result of a request.
 pub(crate) type ObjectStoreFuture<'a, T> = BoxFuture<'a, Result<T, BucketErrorKind>>;
 
+/// An object in a listing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ListedObject<N = ObjectName> {
+    pub(crate) name: N,
+    pub(crate) len: u64,
+}
+
 /// The object store requests that the protocol uses. A failed or dropped request may still take effect at any later
 /// time.
 pub(crate) trait ObjectStoreOperations: Send + Sync {
@@ -48,8 +55,8 @@ pub(crate) trait ObjectStoreOperations: Send + Sync {
     /// the object may not exist at all.
     fn create(&self, object: ObjectName, bytes: Bytes) -> ObjectStoreFuture<'_, bool>;
 
-    /// Lists the objects under a prefix, with their sizes. Skips names that are not valid [`ObjectName`]s.
-    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>>;
+    /// Lists the objects under a prefix. Skips names that are not valid [`ObjectName`]s.
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<ListedObject>>;
 
     /// Returns the name of any one object. Ignores the files that a desktop or Jupyter creates.
     fn any_object(&self) -> ObjectStoreFuture<'_, Option<String>>;
@@ -72,7 +79,7 @@ impl WriterEpochClaim {
         bytes: Bytes,
     ) -> Result<WriterEpochClaim, BucketErrorKind> {
         let journal = objects.list(JOURNAL).await?;
-        let newest = journal.iter().map(|(object, _)| object.epoch()).max();
+        let newest = journal.iter().map(|object| object.name.epoch()).max();
         // Read the first claim last, because another starting broker may create it between these requests.
         if newest.is_none()
             && let Some(name) = objects.any_object().await?
@@ -146,7 +153,7 @@ impl WriterEpochClaim {
         let mut found = objects.list(JOURNAL).await?;
         found.extend(objects.list(CHUNKS).await?);
         let is_needed = |object: &ObjectName| matches!(object, ObjectName::Chunk(name) if chunks.contains(name));
-        let earlier = found.into_iter().map(|(object, _)| object).filter(|object| object.epoch() < self.epoch);
+        let earlier = found.into_iter().map(|object| object.name).filter(|object| object.epoch() < self.epoch);
         Ok(earlier.filter(|object| !is_needed(object)).collect())
     }
 }
@@ -163,7 +170,7 @@ pub(crate) async fn read_claim(
 /// Checks that a store without a journal has no chunks either.
 async fn check_no_chunks(objects: &dyn ObjectStoreOperations) -> Result<(), BucketErrorKind> {
     match objects.list(CHUNKS).await?.first() {
-        Some((chunk, _)) => Err(BucketErrorKind::Damaged(format!("it has {chunk}, but no checkpoint in {JOURNAL}/"))),
+        Some(chunk) => Err(BucketErrorKind::Damaged(format!("it has {}, but no checkpoint in {JOURNAL}/", chunk.name))),
         None => Ok(()),
     }
 }
@@ -180,9 +187,9 @@ pub(crate) struct RecoveredManifest {
 /// Reads the newest checkpoint and the changes after it. Returns `None` if the journal is empty.
 async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredManifest>, BucketErrorKind> {
     let chain = newest_chain(objects.list(JOURNAL).await?)?;
-    let Some(epoch) = chain.first().map(|(name, _)| name.epoch) else { return Ok(None) };
+    let Some(epoch) = chain.first().map(|object| object.name.epoch) else { return Ok(None) };
 
-    let read = |(name, len): (JournalObjectName, u64)| async move {
+    let read = |ListedObject { name, len }: ListedObject<JournalObjectName>| async move {
         let bytes = objects.get(ObjectName::Journal(name), len).await?;
         let content = format::decode(name, bytes.ok_or_else(|| missing_object_error(ObjectName::Journal(name)))?)?;
         Ok::<_, BucketErrorKind>((name, content))
@@ -198,14 +205,14 @@ async fn load(objects: &dyn ObjectStoreOperations) -> Result<Option<RecoveredMan
 }
 
 /// Returns the newest checkpoint and the consecutive journal objects after it, oldest first. Fails if there is a gap.
-fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalObjectName, u64)>, BucketErrorKind> {
+fn newest_chain(mut listed: Vec<ListedObject>) -> Result<Vec<ListedObject<JournalObjectName>>, BucketErrorKind> {
     listed.sort_unstable();
-    let mut chain: Vec<(JournalObjectName, u64)> = Vec::new();
-    while let Some((ObjectName::Journal(name), len)) = listed.pop() {
-        if chain.last().is_some_and(|(next, _)| next.epoch != name.epoch || next.number - name.number != 1) {
+    let mut chain: Vec<ListedObject<JournalObjectName>> = Vec::new();
+    while let Some(ListedObject { name: ObjectName::Journal(name), len }) = listed.pop() {
+        if chain.last().is_some_and(|next| next.name.epoch != name.epoch || next.name.number - name.number != 1) {
             break;
         }
-        chain.push((name, len));
+        chain.push(ListedObject { name, len });
         if name.is_checkpoint {
             break;
         }
@@ -213,7 +220,7 @@ fn newest_chain(mut listed: Vec<(ObjectName, u64)>) -> Result<Vec<(JournalObject
     chain.reverse();
 
     match chain.first() {
-        Some((first, _)) if !first.is_checkpoint => {
+        Some(ListedObject { name: first, .. }) if !first.is_checkpoint => {
             Err(BucketErrorKind::Damaged(format!("the object before {} is missing", ObjectName::Journal(*first))))
         }
         _ => Ok(chain),
@@ -254,7 +261,7 @@ pub(crate) async fn read(objects: &dyn ObjectStoreOperations) -> Result<JournalR
 /// Returns whether a broker may be running, because the newest journal object does not record a clean shutdown.
 pub(crate) async fn may_have_writer(objects: &dyn ObjectStoreOperations) -> Result<bool, BucketErrorKind> {
     let newest = objects.list(JOURNAL).await?.into_iter().max();
-    let Some((object @ ObjectName::Journal(name), len)) = newest else { return Ok(false) };
+    let Some(ListedObject { name: object @ ObjectName::Journal(name), len }) = newest else { return Ok(false) };
     let Some(bytes) = objects.get(object, len).await? else { return Ok(true) };
     Ok(!format::decode(name, bytes)?.is_closed)
 }

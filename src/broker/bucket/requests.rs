@@ -17,7 +17,7 @@ use crate::clients::ObjectStoreClients;
 use crate::error::BucketErrorKind;
 use crate::names::ObjectName;
 use crate::plan::LIMITS;
-use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
+use crate::protocol::{ListedObject, ObjectStoreFuture, ObjectStoreOperations};
 use crate::transfer_limiter::{InFlightTransfer, SLOWEST_RATE, TransferLimiter, time_for};
 
 /// How often the deadline of a slow transfer is recomputed.
@@ -305,16 +305,16 @@ impl ObjectStoreOperations for RetryingStoreClient {
         })
     }
 
-    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<ListedObject>> {
         Box::pin(async move {
             let path = self.path(prefix);
             let count = AtomicUsize::new(0);
             let list = || self.list_and_count(&path, &count).try_collect::<Vec<_>>();
             let listed = self.with_retries(AttemptLimit::Listing(&count), list).await?;
 
-            let objects = listed
-                .iter()
-                .filter_map(|object| Some((ObjectName::parse(&self.name(&object.location))?, object.size)));
+            let objects = listed.iter().filter_map(|object| {
+                Some(ListedObject { name: ObjectName::parse(&self.name(&object.location))?, len: object.size })
+            });
             Ok(objects.collect())
         })
     }

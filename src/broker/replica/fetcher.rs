@@ -39,7 +39,7 @@ use super::error::FollowerAppendError;
 use super::following::{FetchPosition, LeaderFetchData};
 use super::lost::{PRESUMED_GONE_PERIOD, UnreachableLeaders};
 use super::pauses::FollowerCatchUpThrottle;
-use super::session::{FetchLimits, FollowerFetchPlan};
+use super::session::{FetchLimits, FollowerFetchPlan, NumberedFetch};
 use super::throttle::ReplicationThrottles;
 
 /// A pending response.
@@ -317,7 +317,7 @@ impl FetcherTask {
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
                 let broker_epoch = (self.config.broker_epoch)();
                 match self.plan.request(self.config.local_id, broker_epoch, now) {
-                    Some((sequence, request)) => {
+                    Some(NumberedFetch { sequence, request }) => {
                         let has_lagging_partitions = self.plan.has_lagging_partitions();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
                         in_flight.push_back(InFlightFetch {
@@ -339,7 +339,7 @@ impl FetcherTask {
             tokio::select! {
                 biased;
                 result = next_response(&mut in_flight) => {
-                    if let Some((sequence, result)) = result && !self.handle_response(sequence, result).await {
+                    if let Some(fetch) = result && !self.handle_response(fetch.sequence, fetch.result).await {
                         in_flight.clear();
                     }
                     self.pause_lagging_partitions();

@@ -102,6 +102,13 @@ impl FollowedPartition {
 /// Kafka always waits the full backoff, but usually the new leader has simply not yet seen its own election.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 
+/// A fetch request, with its position among this plan's requests.
+#[derive(Debug)]
+pub(super) struct NumberedFetch {
+    pub(super) sequence: u64,
+    pub(super) request: FetchRequest,
+}
+
 /// Decides what to fetch from one leader.
 #[derive(Debug)]
 pub(super) struct FollowerFetchPlan {
@@ -318,8 +325,8 @@ impl FollowerFetchPlan {
         self.session_id != 0 && (!self.removed.is_empty() || self.changed.iter().any(ready))
     }
 
-    /// Returns the next request and its number, or `None` if no partition is ready.
-    pub(super) fn request(&mut self, local: NodeId, broker_epoch: i64, now: Duration) -> Option<(u64, FetchRequest)> {
+    /// Returns the next request, or `None` if no partition is ready.
+    pub(super) fn request(&mut self, local: NodeId, broker_epoch: i64, now: Duration) -> Option<NumberedFetch> {
         self.resume_due_partitions(now);
 
         let is_incremental = self.session_id != 0;
@@ -387,7 +394,7 @@ impl FollowerFetchPlan {
             forgotten_topics_data: self.take_forgotten_topics(session_id),
             ..Default::default()
         };
-        Some((self.request_sequence, request))
+        Some(NumberedFetch { sequence: self.request_sequence, request })
     }
 
     fn take_forgotten_topics(&mut self, session_id: i32) -> Vec<ForgottenTopic> {

@@ -519,8 +519,9 @@ impl Connection {
     }
 
     fn decode<R: Request>(&self, frame: Bytes, version: i16) -> Result<R::Response> {
-        let (_, mut response) = decode_response::<R>(frame, version)
-            .map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?;
+        let mut response = decode_response::<R>(frame, version)
+            .map_err(|cause| ClientError::Response { address: self.shared.address.clone(), cause })?
+            .message;
 
         if version >= first_client_throttled_version(R::KEY) {
             self.mute(&mut response, version);

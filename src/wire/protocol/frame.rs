@@ -73,21 +73,34 @@ pub fn decode_response_header(frame: &Bytes) -> Result<i32, DecodeError> {
     Decoder::new(frame.clone()).i32()
 }
 
-/// Decodes the response to a request of type `R` in `version`. Returns the correlation ID and the message.
-pub fn decode_response<R: Request>(frame: Bytes, version: i16) -> Result<(i32, R::Response), DecodeError> {
+/// A response, with the correlation ID from its header.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DecodedResponse<M> {
+    /// The correlation ID of the request that this answers.
+    pub correlation_id: i32,
+    /// The response's body.
+    pub message: M,
+}
+
+/// Decodes the response to a request of type `R` in `version`.
+pub fn decode_response<R: Request>(frame: Bytes, version: i16) -> Result<DecodedResponse<R::Response>, DecodeError> {
     let mut decoder = Decoder::new(frame);
     let header = ResponseHeader::decode(&mut decoder, R::KEY, version)?;
     let response = R::Response::decode(&mut decoder, version)?;
-    Ok((header.correlation_id, response))
+    Ok(DecodedResponse { correlation_id: header.correlation_id, message: response })
 }
 
 /// Like [`decode_response`], but returns a type-erased response of `api`.
-pub fn decode_any_response(api: ApiKey, frame: Bytes, version: i16) -> Result<(i32, Box<dyn AnyMessage>), DecodeError> {
+pub fn decode_any_response(
+    api: ApiKey,
+    frame: Bytes,
+    version: i16,
+) -> Result<DecodedResponse<Box<dyn AnyMessage>>, DecodeError> {
     let mut decoder = Decoder::new(frame);
     let header = ResponseHeader::decode(&mut decoder, api, version)?;
     let mut response = new_response(api);
     response.decode_any(&mut decoder, version)?;
-    Ok((header.correlation_id, response))
+    Ok(DecodedResponse { correlation_id: header.correlation_id, message: response })
 }
 
 #[cfg(test)]

@@ -32,8 +32,8 @@ pub mod primitives;
 pub use api::ApiKey;
 pub use error::ErrorCode;
 pub use frame::{
-    decode_any_response, decode_request_header, decode_response, decode_response_header, encode_any_request,
-    encode_any_response, encode_request, encode_response,
+    DecodedResponse, decode_any_response, decode_request_header, decode_response, decode_response_header,
+    encode_any_request, encode_any_response, encode_request, encode_response,
 };
 pub use headers::{RequestHeader, ResponseHeader};
 pub use message::{AnyMessage, Message, Request};

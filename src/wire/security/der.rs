@@ -17,8 +17,17 @@ const PUBLIC_KEY: u8 = 0xA1;
 /// The object identifier for elliptic curve keys, including its tag and length.
 const EC: [u8; 9] = [0x06, 0x07, 0x2A, 0x86, 0x48, 0xCE, 0x3D, 0x02, 0x01];
 
+/// The first value of some DER input, and the remaining input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Parsed<'a> {
+    /// The value: its content for [`value`], and also its tag and length for [`whole`].
+    pub bytes: &'a [u8],
+    /// The bytes after the value.
+    pub rest: &'a [u8],
+}
+
 /// Returns the content of the first value, which must have this tag, and the bytes after it.
-pub fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
+pub fn value(der: &[u8], tag: u8) -> Option<Parsed<'_>> {
     let [actual_tag, length_byte, rest @ ..] = der else { return None };
     if *actual_tag != tag {
         return None;
@@ -33,13 +42,14 @@ pub fn value(der: &[u8], tag: u8) -> Option<(&[u8], &[u8])> {
         }
         _ => return None,
     };
-    rest.split_at_checked(length)
+    let (bytes, rest) = rest.split_at_checked(length)?;
+    Some(Parsed { bytes, rest })
 }
 
 /// Returns the first value with its tag and length, and the bytes after it.
-pub fn whole(der: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (_, rest) = value(der, *der.first()?)?;
-    der.split_at_checked(der.len() - rest.len())
+pub fn whole(der: &[u8]) -> Option<Parsed<'_>> {
+    let rest = value(der, *der.first()?)?.rest;
+    Some(Parsed { bytes: &der[..der.len() - rest.len()], rest })
 }
 
 /// Parses the content of an `INTEGER`. Returns `None` if it is negative or exceeds 64 bits.
@@ -94,12 +104,12 @@ pub fn wrap(tag: u8, content: &[&[u8]]) -> Vec<u8> {
 /// Adds the public key to a PKCS#8 EC private key. Java omits the public key, but ring requires it. Returns `None` if
 /// the key already includes it or is not an EC key.
 pub fn with_public_key(pkcs8: &[u8], public: &[u8]) -> Option<Vec<u8>> {
-    let (info, _) = value(pkcs8, SEQUENCE)?;
-    let (_, rest) = value(info, INTEGER)?;
-    let (algorithm, rest) = value(rest, SEQUENCE)?;
-    let (inner, _) = value(value(rest, OCTET_STRING)?.0, SEQUENCE)?;
-    let (private, rest) = value(value(inner, INTEGER)?.1, OCTET_STRING)?;
-    let rest = value(rest, PARAMETERS).map_or(rest, |(_, rest)| rest);
+    let info = value(pkcs8, SEQUENCE)?.bytes;
+    let rest = value(info, INTEGER)?.rest;
+    let Parsed { bytes: algorithm, rest } = value(rest, SEQUENCE)?;
+    let inner = value(value(rest, OCTET_STRING)?.bytes, SEQUENCE)?.bytes;
+    let Parsed { bytes: private, rest } = value(value(inner, INTEGER)?.rest, OCTET_STRING)?;
+    let rest = value(rest, PARAMETERS).map_or(rest, |parameters| parameters.rest);
     if !algorithm.starts_with(&EC) || value(rest, PUBLIC_KEY).is_some() {
         return None;
     }
@@ -124,10 +134,10 @@ mod tests {
         let public = pair.public_key().as_ref();
         assert_eq!(with_public_key(whole.as_ref(), public), None, "it has one");
         // Re-encode the key without its public key, as Java writes it.
-        let info = value(whole.as_ref(), SEQUENCE).unwrap().0;
-        let (algorithm_id, rest) = value(value(info, INTEGER).unwrap().1, SEQUENCE).unwrap();
-        let inner = value(value(rest, OCTET_STRING).unwrap().0, SEQUENCE).unwrap().0;
-        let private = value(value(inner, INTEGER).unwrap().1, OCTET_STRING).unwrap().0;
+        let info = value(whole.as_ref(), SEQUENCE).unwrap().bytes;
+        let Parsed { bytes: algorithm_id, rest } = value(value(info, INTEGER).unwrap().rest, SEQUENCE).unwrap();
+        let inner = value(value(rest, OCTET_STRING).unwrap().bytes, SEQUENCE).unwrap().bytes;
+        let private = value(value(inner, INTEGER).unwrap().rest, OCTET_STRING).unwrap().bytes;
         let inner = wrap(SEQUENCE, &[&[INTEGER, 1, 1], &wrap(OCTET_STRING, &[private])]);
         let parts = [&[INTEGER, 1, 0][..], &wrap(SEQUENCE, &[algorithm_id]), &wrap(OCTET_STRING, &[&inner])];
         let java = wrap(SEQUENCE, &parts);
@@ -144,14 +154,18 @@ mod tests {
             [number(&[8, 0]), number(&[0, 0xFF]), number(&[0xFF]), number(&[])],
             [Some(2048), Some(255), None, None]
         );
-        assert_eq!(whole(&[INTEGER, 1, 5, 9]), Some((&[INTEGER, 1, 5][..], &[9][..])));
+        assert_eq!(whole(&[INTEGER, 1, 5, 9]), Some(Parsed { bytes: &[INTEGER, 1, 5], rest: &[9] }));
     }
 
     #[test]
     fn short_and_long_form_lengths_round_trip() {
         for length in [0, 127, 128, 255, 256, 70_000] {
             let content = vec![7; length];
-            assert_eq!(value(&wrap(SEQUENCE, &[&content]), SEQUENCE), Some((&content[..], &[][..])), "{length}");
+            assert_eq!(
+                value(&wrap(SEQUENCE, &[&content]), SEQUENCE),
+                Some(Parsed { bytes: &content, rest: &[] }),
+                "{length}"
+            );
         }
     }
 }

@@ -24,7 +24,7 @@ use pkcs5::pbes2;
 use ring::digest::{self, SHA1_FOR_LEGACY_USE_ONLY};
 
 use super::KeyFileError;
-use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, dotted, number, value};
+use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, Parsed, SEQUENCE, dotted, number, value};
 
 /// The maximum number of key derivation rounds. This many take about ten seconds.
 const MAX_ROUNDS: u64 = 10_000_000;
@@ -69,7 +69,7 @@ impl PrivateKeyCipher {
 /// Returns whether decrypted bytes look like a key. Checking the padding is not enough, because a wrong password yields
 /// valid padding once in 256 tries.
 fn is_key(content: &[u8]) -> bool {
-    value(content, SEQUENCE).is_some_and(|(_, rest)| rest.is_empty())
+    value(content, SEQUENCE).is_some_and(|parsed| parsed.rest.is_empty())
 }
 
 fn decrypt<C: BlockCipherDecrypt + KeyInit>(key: &[u8], iv: &[u8], data: &[u8]) -> Option<Vec<u8>> {
@@ -146,15 +146,15 @@ type DerAlgorithmIdentifier<'a> = (String, &'a [u8]);
 
 /// Returns the algorithm that a key is encrypted with, and the encrypted key.
 fn parts(key: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
-    let (content, _) = value(key, SEQUENCE)?;
+    let content = value(key, SEQUENCE)?.bytes;
     let (name, rest) = algorithm(content)?;
-    Some((name, value(rest, OCTET_STRING)?.0))
+    Some((name, value(rest, OCTET_STRING)?.bytes))
 }
 
 /// Parses the algorithm identifier at the start of `der`. Returns it and the remaining bytes.
 fn algorithm(der: &[u8]) -> Option<(DerAlgorithmIdentifier<'_>, &[u8])> {
-    let (content, rest) = value(der, SEQUENCE)?;
-    let (name, parameters) = value(content, OBJECT_ID)?;
+    let Parsed { bytes: content, rest } = value(der, SEQUENCE)?;
+    let Parsed { bytes: name, rest: parameters } = value(content, OBJECT_ID)?;
     Some(((dotted(name), parameters), rest))
 }
 
@@ -165,8 +165,8 @@ struct KeyDerivationParams<'a> {
 
 /// Parses the salt and the number of rounds at the start of `parameters`.
 fn salt_and_rounds(parameters: &[u8]) -> Result<KeyDerivationParams<'_>, String> {
-    let (salt, rest) = value(parameters, OCTET_STRING).ok_or_else(damaged)?;
-    let (rounds, _) = value(rest, INTEGER).ok_or_else(damaged)?;
+    let Parsed { bytes: salt, rest } = value(parameters, OCTET_STRING).ok_or_else(damaged)?;
+    let rounds = value(rest, INTEGER).ok_or_else(damaged)?.bytes;
     let rounds = number(rounds).ok_or_else(damaged)?;
 
     let rounds = u32::try_from(rounds).ok().filter(|rounds| u64::from(*rounds) <= MAX_ROUNDS);
@@ -205,7 +205,7 @@ fn pbes2(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, Stri
 }
 
 fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let KeyDerivationParams { salt, rounds } = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let KeyDerivationParams { salt, rounds } = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.bytes)?;
     let mut key = [password.as_bytes(), salt].concat();
     for _ in 0..rounds.get() {
         key = hash(&key);
@@ -214,7 +214,7 @@ fn pbes1(hash: fn(&[u8]) -> Vec<u8>, parameters: &[u8], data: &[u8], password: &
 }
 
 fn pkcs12(parameters: &[u8], data: &[u8], password: &str) -> Result<Vec<u8>, String> {
-    let KeyDerivationParams { salt, rounds } = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.0)?;
+    let KeyDerivationParams { salt, rounds } = salt_and_rounds(value(parameters, SEQUENCE).ok_or_else(damaged)?.bytes)?;
     let cipher = PrivateKeyCipher::TripleDes;
     let key = pkcs12_bytes(1, cipher.key_length(), salt, rounds, password);
     cipher.decrypt(&key, &pkcs12_bytes(2, 8, salt, rounds, password), data).ok_or_else(wrong_password)

@@ -9,7 +9,9 @@ use rustls::sign::{CertifiedKey, SigningKey};
 use tokio_rustls::rustls;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::der::{BIT_STRING, INTEGER, OBJECT_ID, OCTET_STRING, PARAMETERS, SEQUENCE, dotted, value, with_public_key};
+use super::der::{
+    BIT_STRING, INTEGER, OBJECT_ID, OCTET_STRING, PARAMETERS, Parsed, SEQUENCE, dotted, value, with_public_key,
+};
 
 /// Unsupported key types and curves, as object identifiers and display names.
 const UNSUPPORTED: [(&str, &str); 9] = [
@@ -93,9 +95,9 @@ fn find_certificate(
 
 /// Returns the key bytes of a DER `SubjectPublicKeyInfo`.
 fn subject_public_key(spki: &[u8]) -> Option<&[u8]> {
-    let (content, _) = value(spki, SEQUENCE)?;
-    let (_algorithm, rest) = value(content, SEQUENCE)?;
-    let (bit_string, _) = value(rest, BIT_STRING)?;
+    let content = value(spki, SEQUENCE)?.bytes;
+    let Parsed { bytes: _algorithm, rest } = value(content, SEQUENCE)?;
+    let bit_string = value(rest, BIT_STRING)?.bytes;
     // The first byte counts the unused bits.
     bit_string.get(1..)
 }
@@ -147,7 +149,7 @@ fn explain_unusable_key(key: &PrivateKeyDer<'_>) -> String {
         Some(KeyAlgorithm { object_id, details: key }) if object_id == RSA => rsa(key).unwrap_or_else(damaged),
         Some(KeyAlgorithm { object_id, details: curve }) if object_id == EC => {
             let curve = value(curve, OBJECT_ID)
-                .map_or("that it defines itself".to_owned(), |(name, _)| display_name(dotted(name)));
+                .map_or("that it defines itself".to_owned(), |name| display_name(dotted(name.bytes)));
             format!("its key is on the curve {curve}, which is not supported: generate one on prime256v1 or secp384r1")
         }
         Some(KeyAlgorithm { object_id, .. }) => {
@@ -167,23 +169,23 @@ struct KeyAlgorithm<'a> {
 
 /// Returns the algorithm of a SEC1 key.
 fn sec1_algorithm(der: &[u8]) -> Option<KeyAlgorithm<'_>> {
-    let (content, _) = value(der, SEQUENCE)?;
-    let (_version, rest) = value(content, INTEGER)?;
-    let (_private_key, rest) = value(rest, OCTET_STRING)?;
-    let (parameters, _) = value(rest, PARAMETERS)?;
+    let content = value(der, SEQUENCE)?.bytes;
+    let Parsed { bytes: _version, rest } = value(content, INTEGER)?;
+    let Parsed { bytes: _private_key, rest } = value(rest, OCTET_STRING)?;
+    let parameters = value(rest, PARAMETERS)?.bytes;
     Some(KeyAlgorithm { object_id: EC.to_owned(), details: parameters })
 }
 
 /// Returns the algorithm of a PKCS8 key.
 fn pkcs8_algorithm(der: &[u8]) -> Option<KeyAlgorithm<'_>> {
-    let (content, _) = value(der, SEQUENCE)?;
-    let (_version, rest) = value(content, INTEGER)?;
-    let (algorithm, rest) = value(rest, SEQUENCE)?;
-    let (name, parameters) = value(algorithm, OBJECT_ID)?;
+    let content = value(der, SEQUENCE)?.bytes;
+    let Parsed { bytes: _version, rest } = value(content, INTEGER)?;
+    let Parsed { bytes: algorithm, rest } = value(rest, SEQUENCE)?;
+    let Parsed { bytes: name, rest: parameters } = value(algorithm, OBJECT_ID)?;
 
     let name = dotted(name);
     if name == RSA {
-        let (key, _) = value(rest, OCTET_STRING)?;
+        let key = value(rest, OCTET_STRING)?.bytes;
         return Some(KeyAlgorithm { object_id: name, details: key });
     }
     Some(KeyAlgorithm { object_id: name, details: parameters })
@@ -191,7 +193,7 @@ fn pkcs8_algorithm(der: &[u8]) -> Option<KeyAlgorithm<'_>> {
 
 /// Explains why an RSA key cannot be used. `key` is the DER `SEQUENCE { version, modulus, ... }`.
 fn rsa(key: &[u8]) -> Option<String> {
-    let (modulus, _) = value(value(value(key, SEQUENCE)?.0, INTEGER)?.1, INTEGER)?;
+    let modulus = value(value(value(key, SEQUENCE)?.bytes, INTEGER)?.rest, INTEGER)?.bytes;
     let bits = bits(modulus);
     Some(format!("its RSA key has {bits} bits: generate one with 2048, 3072 or 4096 bits, and the exponent 65537"))
 }

@@ -149,9 +149,9 @@ fn unseal(sealed: &[u8], password: &str) -> Result<Vec<u8>, String> {
 
 /// Returns the octet string in `SEQUENCE { SEQUENCE { algorithm }, OCTET STRING }`.
 fn octets(der: &[u8]) -> Option<&[u8]> {
-    let (sequence, _) = value(der, SEQUENCE)?;
-    let (_, rest) = value(sequence, SEQUENCE)?;
-    Some(value(rest, OCTET_STRING)?.0)
+    let sequence = value(der, SEQUENCE)?.bytes;
+    let rest = value(sequence, SEQUENCE)?.rest;
+    Some(value(rest, OCTET_STRING)?.bytes)
 }
 
 fn sha1(parts: &[&[u8]]) -> Vec<u8> {

@@ -25,7 +25,7 @@ use rustls::{CertificateError, Error, RootCertStore};
 use tokio_rustls::rustls;
 use webpki::{EndEntityCert, KeyUsage};
 
-use super::der::{INTEGER, OBJECT_ID, SEQUENCE, dotted, value, whole, wrap};
+use super::der::{INTEGER, OBJECT_ID, Parsed, SEQUENCE, dotted, value, whole, wrap};
 
 const VERSION: u8 = 0xA0;
 const EXTENSIONS: u8 = 0xA3;
@@ -161,31 +161,31 @@ struct X509CertificateFields<'a> {
 
 impl<'a> X509CertificateFields<'a> {
     fn parse(certificate: &'a [u8]) -> Option<X509CertificateFields<'a>> {
-        let (content, _) = value(certificate, SEQUENCE)?;
-        let (signed, signature) = whole(content)?;
-        let (content, _) = value(signed, SEQUENCE)?;
+        let content = value(certificate, SEQUENCE)?.bytes;
+        let Parsed { bytes: signed, rest: signature } = whole(content)?;
+        let content = value(signed, SEQUENCE)?.bytes;
 
         // Version 1 is the default, so its version field is omitted.
         let (version, content) = match value(content, VERSION) {
-            Some((version, rest)) => (value(version, INTEGER)?.0.first()?.checked_add(1)?, rest),
+            Some(Parsed { bytes: version, rest }) => (value(version, INTEGER)?.bytes.first()?.checked_add(1)?, rest),
             None => (1, content),
         };
 
         let mut rest = content;
         // Skip the serial number, signature algorithm, issuer, validity, subject and public key (RFC 5280).
         for _ in 0..6 {
-            rest = whole(rest)?.1;
+            rest = whole(rest)?.rest;
         }
         let fields = &content[..content.len() - rest.len()];
 
         let mut extensions = Vec::new();
         while !rest.is_empty() {
-            let (field, after) = whole(rest)?;
-            if let Some((list, _)) = value(field, EXTENSIONS) {
-                let (mut list, _) = value(list, SEQUENCE)?;
+            let Parsed { bytes: field, rest: after } = whole(rest)?;
+            if let Some(Parsed { bytes: list, .. }) = value(field, EXTENSIONS) {
+                let mut list = value(list, SEQUENCE)?.bytes;
                 while !list.is_empty() {
-                    let (extension, next) = whole(list)?;
-                    let (name, _) = value(value(extension, SEQUENCE)?.0, OBJECT_ID)?;
+                    let Parsed { bytes: extension, rest: next } = whole(list)?;
+                    let name = value(value(extension, SEQUENCE)?.bytes, OBJECT_ID)?.bytes;
                     extensions.push(X509Extension { object_id: dotted(name), der: extension });
                     list = next;
                 }

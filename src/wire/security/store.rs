@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::sign::CertifiedKey;
 use tokio_rustls::rustls;
 
-use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, SEQUENCE, number, value, whole};
+use super::der::{INTEGER, OBJECT_ID, OCTET_STRING, Parsed, SEQUENCE, number, value, whole};
 use super::store_cache::KeystoreCache;
 use super::{Secret, SecurityConfigError, encrypted_key, files, identity, jks, pem};
 
@@ -179,7 +179,7 @@ fn from_pem(text: &str, passwords: KeystorePasswords<'_>, purpose: KeystorePurpo
         match label.as_str() {
             // A TRUSTED CERTIFICATE block has trust settings after the certificate, so keep only the first DER value.
             "CERTIFICATE" | "X509 CERTIFICATE" | "TRUSTED CERTIFICATE" => {
-                let certificate = whole(&bytes).map(|(certificate, _)| certificate.to_vec());
+                let certificate = whole(&bytes).map(|certificate| certificate.bytes.to_vec());
                 content.certificates.push(certificate.ok_or("its CERTIFICATE is damaged")?.into());
             }
             label if label.ends_with("PRIVATE KEY") && purpose == KeystorePurpose::Identity => {
@@ -259,12 +259,12 @@ fn from_der(
     let mut content = KeystoreContent::default();
     let mut rest = bytes;
     while !rest.is_empty() {
-        let (item, after) = whole(rest).ok_or_else(unknown_format)?;
-        let (inner, _) = value(item, SEQUENCE).ok_or_else(unknown_format)?;
-        let (first, second) = whole(inner).ok_or_else(unknown_format)?;
+        let Parsed { bytes: item, rest: after } = whole(rest).ok_or_else(unknown_format)?;
+        let inner = value(item, SEQUENCE).ok_or_else(unknown_format)?.bytes;
+        let Parsed { bytes: first, rest: second } = whole(inner).ok_or_else(unknown_format)?;
         let label = match (first.first(), second.first()) {
             (Some(&INTEGER), Some(&SEQUENCE))
-                if value(first, INTEGER).and_then(|(version, _)| number(version)) == Some(3) =>
+                if value(first, INTEGER).and_then(|version| number(version.bytes)) == Some(3) =>
             {
                 return from_pkcs12(bytes, passwords.0);
             }

@@ -192,7 +192,8 @@ impl TlsSettings {
     pub fn refusal_of_itself(&self, host: &str, now: Timestamp) -> Option<String> {
         let provider = self.provider().ok()?;
         let identity = self.identity.as_ref()?.load(&provider).ok()?;
-        let trust = match self.trust(&provider, true) {
+        let verifies = true;
+        let trust = match self.trust(&provider, verifies) {
             Ok(trust) => trust,
             Err(error) => return Some(error.0),
         };
@@ -234,7 +235,8 @@ impl TlsClient {
     /// # Errors
     /// The errors of [`TlsClient::with_verification`].
     pub fn new(settings: &TlsSettings) -> Result<TlsClient, SecurityConfigError> {
-        TlsClient::with_verification(settings, true)
+        let verifies = true;
+        TlsClient::with_verification(settings, verifies)
     }
 
     /// Loads the certificates and keys that the settings refer to. If `verifies` is false, any server certificate is

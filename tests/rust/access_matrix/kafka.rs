@@ -173,7 +173,7 @@ impl<'a> ForRequest for Call<'a> {
                 other => return Outcome { is_denied: false, text: format!("{other:?}") },
             };
 
-            let mut response = decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1;
+            let mut response = decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().message;
             let mut codes = BTreeSet::new();
             collect(&mut response, version, &mut codes);
             let token_denials =

@@ -13,7 +13,8 @@ use std::task::Poll;
 use bytes::Bytes;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::{
-    AnyMessage, ApiKey, RequestHeader, decode_any_response, decode_request_header, decode_response, encode_response,
+    AnyMessage, ApiKey, DecodedResponse, RequestHeader, decode_any_response, decode_request_header, decode_response,
+    encode_response,
 };
 
 use super::parts::without_size;
@@ -177,7 +178,7 @@ impl InterceptedRequest {
             }
             _ => None,
         };
-        let response = response.map(|(_, mut response)| to_log_entry(&self.broker, &mut *response, version));
+        let response = response.map(|mut response| to_log_entry(&self.broker, &mut *response.message, version));
         self.broker.request_log().finish(entry, response);
     }
 
@@ -202,7 +203,7 @@ impl Drop for InterceptedRequest {
 fn limit_to_release(reply: ResponseAction, version: i16, release: KafkaRelease) -> ResponseAction {
     let ResponseAction::Send(frame) = reply else { return reply };
     match decode_response::<ApiVersionsRequest>(without_size(frame), version) {
-        Ok((correlation_id, mut response)) => {
+        Ok(DecodedResponse { correlation_id, message: mut response }) => {
             release.limit(&mut response);
             to_response_action(encode_response::<ApiVersionsRequest>(&response, version, correlation_id))
         }

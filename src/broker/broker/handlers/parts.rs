@@ -43,9 +43,9 @@ pub(super) fn merged(header: &RequestHeader, part: ResponseAction, rest: Respons
 fn merge(header: &RequestHeader, part: Frame, rest: Frame) -> ResponseAction {
     let decode = |frame| decode_any_response(header.api_key, without_size(frame), header.api_version);
     match (decode(part), decode(rest)) {
-        (Ok((_, mut part)), Ok((_, mut rest))) => {
-            error_response::merge(&mut *rest, header.api_version, &mut *part);
-            encode_reply(header, &*rest)
+        (Ok(mut part), Ok(mut rest)) => {
+            error_response::merge(&mut *rest.message, header.api_version, &mut *part.message);
+            encode_reply(header, &*rest.message)
         }
         (Err(error), _) | (_, Err(error)) => ResponseAction::Close(format!("could not decode the response: {error}")),
     }

@@ -13,8 +13,8 @@ use bytes::Bytes;
 use strandline_protocol::fields::VisitMessageFields;
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::{
-    AnyMessage, ApiKey, Decoder, ErrorCode, RequestHeader, decode_request_header, decode_response, encode_response,
-    error_response,
+    AnyMessage, ApiKey, DecodedResponse, Decoder, ErrorCode, RequestHeader, decode_request_header, decode_response,
+    encode_response, error_response,
 };
 
 use super::parts::without_size;
@@ -100,7 +100,8 @@ async fn metadata(
 ) -> ResponseAction {
     let reply = route(&broker, &connection, frame).await;
     let ResponseAction::Send(answer) = &reply else { return reply };
-    let Ok((correlation_id, mut response)) = decode_response::<MetadataRequest>(without_size(answer.clone()), version)
+    let Ok(DecodedResponse { correlation_id, message: mut response }) =
+        decode_response::<MetadataRequest>(without_size(answer.clone()), version)
     else {
         return reply;
     };
@@ -134,7 +135,7 @@ mod tests {
                 let (header, body) = decode_request_header(frame).unwrap();
                 let reply = refuse(&header, body, ErrorCode::REQUEST_TIMED_OUT);
                 if let Some(ResponseAction::Send(frame)) = reply {
-                    let (correlation_id, _) = decode_response::<R>(without_size(frame), self.0).unwrap();
+                    let correlation_id = decode_response::<R>(without_size(frame), self.0).unwrap().correlation_id;
                     assert_eq!(correlation_id, 7, "{} {}", R::KEY, self.0);
                     is_refused = true;
                 }

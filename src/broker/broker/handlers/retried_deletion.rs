@@ -59,7 +59,7 @@ impl PendingDeletion {
     /// it.
     fn correct_frame(&self, frame: Frame) -> ResponseAction {
         let mut response = match decode_response::<DeleteTopicsRequest>(without_size(frame), self.header.api_version) {
-            Ok((_, response)) => response,
+            Ok(decoded) => decoded.message,
             Err(error) => return ResponseAction::Close(format!("could not decode the response: {error}")),
         };
 

@@ -18,8 +18,8 @@ pub(crate) fn read(frame: &Bytes, response: &Bytes) -> Duration {
     let version = header.api_version;
     let mut millis = 0;
     // A response that cannot be decoded is left for the client to reject.
-    if let Ok((_, mut response)) = decode_any_response(header.api_key, response.clone(), version) {
-        visit_throttle_time(&mut *response, version, &mut |time| millis = *time);
+    if let Ok(mut decoded) = decode_any_response(header.api_key, response.clone(), version) {
+        visit_throttle_time(&mut *decoded.message, version, &mut |time| millis = *time);
     }
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
 }

@@ -318,7 +318,7 @@ impl ControllerChannel {
         match response.await {
             ResponseAction::Send(frame) | ResponseAction::Mute(Some(frame), _) => {
                 decode_response::<R>(frame.into_bytes().slice(SIZE_PREFIX_BYTES..), version)
-                    .map(|(_, response)| response)
+                    .map(|decoded| decoded.message)
                     .map_err(|error| ControllerRequestError::Reply(error.to_string()))
             }
             ResponseAction::Nothing | ResponseAction::Mute(None, _) => {

@@ -98,7 +98,9 @@ impl TieredBroker {
         let connection = self.broker().connect((Ipv4Addr::LOCALHOST, 1).into(), Listener::Client, "PLAINTEXT".into());
         let frame = encode_request(request, version, 7, None).unwrap().into_bytes().slice(4..);
         match self.broker().handle(&connection, frame).await {
-            ResponseAction::Send(frame) => decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().1,
+            ResponseAction::Send(frame) => {
+                decode_response::<R>(frame.into_bytes().slice(4..), version).unwrap().message
+            }
             other => panic!("{} {version}: {other:?}", R::KEY),
         }
     }

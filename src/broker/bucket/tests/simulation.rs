@@ -23,7 +23,9 @@ use super::slow_store::{Request, SlowStore, SlowStoreClient};
 use crate::error::BucketErrorKind;
 use crate::names::{CHUNKS, ObjectName};
 use crate::plan::{DataDirChangeSet, FilePendingUpload, UploadRoundLimits};
-use crate::protocol::{self, JournalReadOutcome, ObjectStoreFuture, ObjectStoreOperations, WriterEpochClaim};
+use crate::protocol::{
+    self, JournalReadOutcome, ListedObject, ObjectStoreFuture, ObjectStoreOperations, WriterEpochClaim,
+};
 use crate::table::{DataDirManifest, DataDirManifestEntry, FileId};
 use crate::writer::JournalWriter;
 
@@ -136,7 +138,7 @@ impl ObjectStoreOperations for Actor {
         self.line.create(object, bytes)
     }
 
-    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<ListedObject>> {
         self.line.list(prefix)
     }
 
@@ -228,7 +230,7 @@ impl Actor {
             leftovers.extend((1..claim.epoch).map(ObjectName::Claim));
         }
         if self.has(Flaw::DeletesLeftoversOfLaterEpochs) {
-            let all = self.list(CHUNKS).await?.into_iter().map(|(object, _)| object);
+            let all = self.list(CHUNKS).await?.into_iter().map(|object| object.name);
             leftovers.extend(all.filter(|object| object.epoch() > claim.epoch));
         }
         let mut next = Some(leftovers);
@@ -309,7 +311,7 @@ impl ObjectStoreOperations for ActorWithoutReads {
         self.0.create(object, bytes)
     }
 
-    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<ListedObject>> {
         self.0.list(prefix)
     }
 

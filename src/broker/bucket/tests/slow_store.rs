@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use crate::names::ObjectName;
-use crate::protocol::{ObjectStoreFuture, ObjectStoreOperations};
+use crate::protocol::{ListedObject, ObjectStoreFuture, ObjectStoreOperations};
 
 /// A seeded random number generator.
 #[derive(Debug)]
@@ -37,16 +37,16 @@ pub(super) enum Request {
     Create(ObjectName, Bytes),
     Delete(ObjectName),
     /// An ordered listing: the prefix, the objects visited so far, and the results.
-    List(&'static str, BTreeSet<ObjectName>, Vec<(ObjectName, u64)>),
+    List(&'static str, BTreeSet<ObjectName>, Vec<ListedObject>),
     /// An unordered listing: the objects left to visit, and the results. It misses objects created after it started.
-    ListOf(Vec<ObjectName>, Vec<(ObjectName, u64)>),
+    ListOf(Vec<ObjectName>, Vec<ListedObject>),
 }
 
 #[derive(Debug)]
 enum Response {
     Done(bool),
     Bytes(Option<Bytes>),
-    Listed(Vec<(ObjectName, u64)>),
+    Listed(Vec<ListedObject>),
 }
 
 /// A request in flight.
@@ -119,13 +119,13 @@ impl SlowStore {
                     return Ok(Response::Listed(found));
                 };
                 seen.insert(next);
-                found.push((next, 0));
+                found.push(ListedObject { name: next, len: 0 });
                 Err(Request::List(prefix, seen, found))
             }
             Request::ListOf(left, found) if left.is_empty() => Ok(Response::Listed(found)),
             Request::ListOf(mut left, mut found) => {
                 let next = left.swap_remove(self.dice.below(left.len()));
-                found.extend(self.objects.contains_key(&next).then_some((next, 0)));
+                found.extend(self.objects.contains_key(&next).then_some(ListedObject { name: next, len: 0 }));
                 Err(Request::ListOf(left, found))
             }
         }
@@ -162,7 +162,9 @@ impl SlowStoreClient {
         match (self.actor, request) {
             (None, Request::Get(object)) => drop(sender.send(Response::Bytes(store.objects.get(&object).cloned()))),
             (None, Request::List(prefix, ..)) => {
-                drop(sender.send(Response::Listed(store.after(prefix, None).map(|object| (object, 0)).collect())));
+                drop(sender.send(Response::Listed(
+                    store.after(prefix, None).map(|object| ListedObject { name: object, len: 0 }).collect(),
+                )));
             }
             (actor, request) => {
                 let delay = store.delay();
@@ -190,7 +192,7 @@ impl ObjectStoreOperations for SlowStoreClient {
         self.ask(Request::Create(object, bytes), |answer| Some(matches!(answer, Response::Done(true))))
     }
 
-    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<(ObjectName, u64)>> {
+    fn list(&self, prefix: &'static str) -> ObjectStoreFuture<'_, Vec<ListedObject>> {
         let request = Request::List(prefix, BTreeSet::new(), Vec::new());
         self.ask(request, |answer| if let Response::Listed(found) = answer { Some(found) } else { None })
     }

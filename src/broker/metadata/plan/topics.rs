@@ -249,7 +249,7 @@ fn assign_round_robin(image: &MetadataImage, count: usize, factor: usize) -> Res
     let mut inactive = Vec::new();
     for broker in image.brokers().filter(|broker| !image.is_cordoned(broker.id)) {
         let brokers = if broker.is_active() { &mut active } else { &mut inactive };
-        brokers.push((broker.id, broker.rack.as_deref()));
+        brokers.push(placement::Candidate { id: broker.id, rack: broker.rack.as_deref() });
     }
 
     let assignable = active.len() + inactive.len();

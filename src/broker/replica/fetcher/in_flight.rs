@@ -20,10 +20,13 @@ pub(super) struct InFlightFetch<'a> {
     pub(super) result: Option<Result<FetchResponse, LeaderRequestError>>,
 }
 
+pub(super) struct CompletedFetch {
+    pub(super) sequence: u64,
+    pub(super) result: Result<FetchResponse, LeaderRequestError>,
+}
+
 /// Polls all requests in flight, in order, until the first one has its response.
-pub(super) async fn next_response(
-    in_flight: &mut VecDeque<InFlightFetch<'_>>,
-) -> Option<(u64, Result<FetchResponse, LeaderRequestError>)> {
+pub(super) async fn next_response(in_flight: &mut VecDeque<InFlightFetch<'_>>) -> Option<CompletedFetch> {
     poll_fn(|context| {
         for fetch in in_flight.iter_mut().filter(|fetch| fetch.result.is_none()) {
             if let Poll::Ready(result) = fetch.future.as_mut().poll(context) {
@@ -38,5 +41,5 @@ pub(super) async fn next_response(
     .await;
 
     let fetch = in_flight.pop_front()?;
-    fetch.result.map(|result| (fetch.sequence, result))
+    fetch.result.map(|result| CompletedFetch { sequence: fetch.sequence, result })
 }

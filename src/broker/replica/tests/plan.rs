@@ -25,7 +25,7 @@ fn plan(keys: &[TopicIdPartition]) -> FollowerFetchPlan {
 }
 
 fn next_request(plan: &mut FollowerFetchPlan, now: Duration) -> Option<FetchRequest> {
-    plan.request(2, 9, now).map(|(_, request)| request)
+    plan.request(2, 9, now).map(|fetch| fetch.request)
 }
 
 /// Returns the partitions in a request, with their fetch offsets.
@@ -147,12 +147,12 @@ fn no_request_is_sent_while_all_partitions_pause() {
 fn response_applies_only_to_the_requested_position() {
     let mut plan = plan(&[A]);
     assert_eq!(plan.requested_position(A, 1), None);
-    let (number, _) = plan.request(2, 9, START).unwrap();
+    let number = plan.request(2, 9, START).unwrap().sequence;
     assert_eq!(plan.requested_position(A, number), Some(at(0)));
     // After the partition is followed again, the earlier response is stale even though the position is the same.
     plan.follow(A, at(0), false);
     assert_eq!(plan.requested_position(A, number), None);
-    let (next, _) = plan.request(2, 9, START).unwrap();
+    let next = plan.request(2, 9, START).unwrap().sequence;
     assert_eq!((plan.requested_position(A, number), plan.requested_position(A, next)), (None, Some(at(0))));
     assert_eq!(plan.requested_position(B, next), None);
 }
@@ -239,7 +239,7 @@ fn no_request_is_sent_if_all_partitions_are_throttled() {
 fn response_applies_to_a_partition_throttled_after_the_request() {
     let mut plan = plan(&[]);
     plan.follow(A, at(0), true);
-    let (number, _) = plan.request(2, 9, START).unwrap();
+    let number = plan.request(2, 9, START).unwrap().sequence;
     plan.hold_back(|| true);
     assert_eq!(plan.requested_position(A, number), Some(at(0)));
     // The response brings the partition up to the high watermark.

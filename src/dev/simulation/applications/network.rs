@@ -103,7 +103,7 @@ impl Simulation {
         let frame = frame.unwrap_or_else(|error| panic!("{} {version} cannot carry a request: {error}", R::KEY));
         let frame = content(&frame);
         let then: Callback = Box::new(move |simulation, answer| {
-            then(simulation, answer.map(|frame| decode_response::<R>(frame, version).unwrap().1));
+            then(simulation, answer.map(|frame| decode_response::<R>(frame, version).unwrap().message));
         });
 
         let latency = self.latency();

@@ -81,7 +81,7 @@ impl Client {
 
     async fn receive_unless_closed<R: Request>(&mut self) -> Option<R::Response> {
         let frame = self.read_frame().await?;
-        Some(decode_response::<R>(frame.into(), VERSION).unwrap().1)
+        Some(decode_response::<R>(frame.into(), VERSION).unwrap().message)
     }
 
     pub(super) async fn create_topic(&mut self, num_partitions: i32) {

@@ -35,7 +35,10 @@ fn response_round_trips_with_both_header_versions() {
         let response = FetchResponse { throttle_time_ms: 3, ..FetchResponse::default() };
         let frame = body(encode_response::<FetchRequest>(&response, version, 42).unwrap());
         assert_eq!(decode_response_header(&frame).unwrap(), 42);
-        assert_eq!(decode_response::<FetchRequest>(frame, version).unwrap(), (42, response));
+        assert_eq!(
+            decode_response::<FetchRequest>(frame, version).unwrap(),
+            DecodedResponse { correlation_id: 42, message: response }
+        );
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use strandline_protocol::messages::{ForRequest, for_api};
-use strandline_protocol::{ApiKey, Message, Request, decode_response};
+use strandline_protocol::{ApiKey, DecodedResponse, Message, Request, decode_response};
 
 use crate::within;
 
@@ -24,7 +24,10 @@ impl ForRequest for Digest {
     fn run<R: Request>(self) {
         let Digest { frame, version } = self;
         let cost = (64 << 10) + 512 * frame.len();
-        let Ok((_, response)) = within(cost, || decode_response::<R>(frame, version)) else { return };
+        let Ok(DecodedResponse { message: response, .. }) = within(cost, || decode_response::<R>(frame, version))
+        else {
+            return;
+        };
         let again = response.to_bytes(version).unwrap_or_else(|error| panic!("{} v{version}: {error}", R::NAME));
         R::Response::from_bytes(again, version).unwrap_or_else(|error| panic!("{} v{version}: {error}", R::NAME));
     }

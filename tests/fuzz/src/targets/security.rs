@@ -33,7 +33,7 @@ pub fn key(bytes: &[u8]) {
             None => encrypted_key::pkcs8(key, "hush"),
         };
         if let Ok(decrypted) = decrypted {
-            assert!(der::whole(&decrypted).is_some_and(|(_, rest)| rest.is_empty()), "a key is one value of DER");
+            assert!(der::whole(&decrypted).is_some_and(|parsed| parsed.rest.is_empty()), "a key is one value of DER");
         }
     }
 }

@@ -127,7 +127,7 @@ async fn handle_then_inject_errors(
 
 /// Sets the topic's error in a response. Returns `None` if the response does not contain the topic.
 fn inject_errors(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<ResponseAction> {
-    let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
+    let mut answer = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?.message;
     let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))
 }
