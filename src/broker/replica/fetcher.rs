@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicIdPartition, TopicPartition};
 use strandline_common::shutdown::Shutdown;
 use strandline_log::TieredLogStart;
 use strandline_protocol::ErrorCode;
@@ -39,7 +39,7 @@ use super::error::FollowerAppendError;
 use super::following::{FetchPosition, LeaderFetchData};
 use super::lost::{PRESUMED_GONE_PERIOD, UnreachableLeaders};
 use super::pauses::FollowerCatchUpThrottle;
-use super::session::{FetchLimits, FollowerFetchPlan, PartitionKey};
+use super::session::{FetchLimits, FollowerFetchPlan, NumberedFetch};
 use super::throttle::ReplicationThrottles;
 
 /// A pending response.
@@ -123,11 +123,18 @@ struct FollowedReplica {
     partition: Arc<Partition>,
 }
 
+/// Identifies one of the fetchers for a leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+struct FetcherKey {
+    leader: NodeId,
+    index: i32,
+}
+
 #[derive(Debug, Default)]
 struct FetcherState {
     /// `None` until the fetchers are started.
     config: Option<Arc<FetcherConfig>>,
-    tasks: HashMap<(NodeId, i32), Arc<FetcherHandle>>,
+    tasks: HashMap<FetcherKey, Arc<FetcherHandle>>,
 
     followed: HashMap<TopicPartition, FollowedReplica>,
 }
@@ -144,7 +151,7 @@ struct FetcherHandle {
 #[derive(Debug)]
 enum FetcherCommand {
     Follow(Arc<Partition>),
-    Unfollow(PartitionKey),
+    Unfollow(TopicIdPartition),
     /// The set of throttled partitions or the limit has changed.
     ThrottlesChanged,
 }
@@ -194,7 +201,7 @@ impl FetcherManager {
     /// Returns how long each leader with an outstanding fetch has been unresponsive.
     pub(super) fn response_delays(&self, now: Duration) -> BTreeMap<NodeId, Duration> {
         let mut response_delays = BTreeMap::new();
-        for ((leader, _), fetcher) in &self.state.lock().tasks {
+        for (FetcherKey { leader, .. }, fetcher) in &self.state.lock().tasks {
             if let Some(since) = *fetcher.unanswered_since.lock() {
                 let longest: &mut Duration = response_delays.entry(*leader).or_default();
                 *longest = now.saturating_sub(since).max(*longest);
@@ -212,7 +219,12 @@ impl FetcherManager {
 impl FetcherState {
     fn unfollow(&mut self, id: &TopicPartition, lost: &Arc<UnreachableLeaders>) {
         if let Some(FollowedReplica { leader, partition, .. }) = self.followed.remove(id) {
-            self.send(leader, id, FetcherCommand::Unfollow((partition.topic_id(), id.partition)), lost);
+            self.send(
+                leader,
+                id,
+                FetcherCommand::Unfollow(TopicIdPartition { topic_id: partition.topic_id(), partition: id.partition }),
+                lost,
+            );
         }
     }
 
@@ -226,7 +238,7 @@ impl FetcherState {
     ) {
         let Some(config) = &self.config else { return };
         let index = fetcher_index(id, config.fetcher_count);
-        let fetcher = self.tasks.entry((leader, index)).or_insert_with(|| {
+        let fetcher = self.tasks.entry(FetcherKey { leader, index }).or_insert_with(|| {
             let fetcher = Arc::new(FetcherHandle::default());
             let task = FetcherTask {
                 leader,
@@ -265,12 +277,12 @@ struct FetcherTask {
     fetcher: Arc<FetcherHandle>,
     unreachable_leaders: Arc<UnreachableLeaders>,
     plan: FollowerFetchPlan,
-    partitions: HashMap<PartitionKey, Arc<Partition>>,
+    partitions: HashMap<TopicIdPartition, Arc<Partition>>,
     /// When the last partition was removed, if there is none.
     unused_since: Option<Duration>,
     catch_up_throttle: FollowerCatchUpThrottle,
     /// The partitions whose new log start state is being read from the object store.
-    restarting_partitions: HashSet<PartitionKey>,
+    restarting_partitions: HashSet<TopicIdPartition>,
 }
 
 impl FetcherTask {
@@ -305,7 +317,7 @@ impl FetcherTask {
             if in_flight.is_empty() || (self.plan.has_more(now) && can_pipeline) {
                 let broker_epoch = (self.config.broker_epoch)();
                 match self.plan.request(self.config.local_id, broker_epoch, now) {
-                    Some((sequence, request)) => {
+                    Some(NumberedFetch { sequence, request }) => {
                         let has_lagging_partitions = self.plan.has_lagging_partitions();
                         self.fetcher.unanswered_since.lock().get_or_insert(now);
                         in_flight.push_back(InFlightFetch {
@@ -327,7 +339,7 @@ impl FetcherTask {
             tokio::select! {
                 biased;
                 result = next_response(&mut in_flight) => {
-                    if let Some((sequence, result)) = result && !self.handle_response(sequence, result).await {
+                    if let Some(fetch) = result && !self.handle_response(fetch.sequence, fetch.result).await {
                         in_flight.clear();
                     }
                     self.pause_lagging_partitions();
@@ -384,7 +396,7 @@ impl FetcherTask {
                 }
                 FetcherCommand::Follow(partition) => self.follow(partition).await,
                 FetcherCommand::ThrottlesChanged => {
-                    let throttled = |(key, partition): (&PartitionKey, &Arc<Partition>)| {
+                    let throttled = |(key, partition): (&TopicIdPartition, &Arc<Partition>)| {
                         partition.is_throttled_as_follower().then_some(*key)
                     };
                     self.plan.set_throttled(self.partitions.iter().filter_map(throttled).collect());
@@ -394,7 +406,7 @@ impl FetcherTask {
     }
 
     async fn follow(&mut self, partition: Arc<Partition>) {
-        let key = (partition.topic_id(), partition.id().partition);
+        let key = TopicIdPartition { topic_id: partition.topic_id(), partition: partition.id().partition };
         self.restarting_partitions.remove(&key);
 
         let replica = partition.clone();
@@ -419,7 +431,7 @@ impl FetcherTask {
     }
 
     /// Stops fetching a partition after an error that a retry cannot fix.
-    fn mark_failed(&mut self, key: PartitionKey, partition: &Partition, error: &FollowerAppendError) {
+    fn mark_failed(&mut self, key: TopicIdPartition, partition: &Partition, error: &FollowerAppendError) {
         let id = partition.id();
         tracing::error!(partition = %id, %error, "stopped following a partition until its leader epoch changes");
         self.plan.unfollow(key);
@@ -460,7 +472,7 @@ impl FetcherTask {
         let mut has_new_log_start = false;
         for topic in response.responses {
             for data in topic.partitions {
-                let key = (topic.topic_id, data.partition_index);
+                let key = TopicIdPartition { topic_id: topic.topic_id, partition: data.partition_index };
                 let position = self.plan.requested_position(key, sequence);
                 if let (Some(requested), Some(partition)) = (position, self.partitions.get(&key).cloned()) {
                     let leader_has_later_start = data.log_start_offset > requested.log_start_offset;
@@ -482,7 +494,7 @@ impl FetcherTask {
     /// Applies one partition's part of a fetch response.
     async fn handle_partition_data(
         &mut self,
-        key: PartitionKey,
+        key: TopicIdPartition,
         partition: &Arc<Partition>,
         requested: FetchPosition,
         data: PartitionData,
@@ -549,7 +561,7 @@ impl FetcherTask {
     /// Appends fetched records, and accounts for them in the partition's lag and the replication quota.
     fn append_records(
         &mut self,
-        key: PartitionKey,
+        key: TopicIdPartition,
         partition: &Partition,
         requested: FetchPosition,
         data: PartitionData,
@@ -580,7 +592,12 @@ impl FetcherTask {
     }
 
     /// Restarts the log after the tiered records, in a separate task so that other partitions are not delayed.
-    fn spawn_remote_log_restart(&mut self, key: PartitionKey, partition: &Arc<Partition>, requested: FetchPosition) {
+    fn spawn_remote_log_restart(
+        &mut self,
+        key: TopicIdPartition,
+        partition: &Arc<Partition>,
+        requested: FetchPosition,
+    ) {
         let Some(remote_log_source) = self.config.remote_log_source.clone() else { return };
         if !self.restarting_partitions.insert(key) {
             return;
@@ -635,7 +652,7 @@ impl FetcherTask {
         });
     }
 
-    fn back_off(&mut self, key: PartitionKey) {
+    fn back_off(&mut self, key: TopicIdPartition) {
         self.plan.back_off(key, self.config.socket_clock.monotonic());
     }
 

@@ -15,7 +15,9 @@ use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::NodeId;
 use strandline_common::os::host_name;
-use strandline_config::listener::{self, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound};
+use strandline_config::listener::{
+    self, ConfiguredVoter, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound,
+};
 use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
 use strandline_controller::QuorumNode;
 use strandline_log::dir::LOCK;
@@ -35,6 +37,7 @@ use super::monitor::kill_on_failure;
 use super::orders::Bound;
 use super::owner::{DirectoryOwner, clear_stale_address};
 use super::services::{Service, ServiceServer};
+use crate::shared_dir::SharedDirId;
 
 /// The backoff between attempts to bind a port that is still in use.
 const REBIND_BACKOFF: Duration = Duration::from_millis(50);
@@ -424,7 +427,7 @@ impl RunningBroker {
     }
 
     /// Returns the record that tells other processes how to reach this broker.
-    fn directory_owner(&self, is_plaintext: bool, shared_dir: Option<(u64, u64)>) -> DirectoryOwner {
+    fn directory_owner(&self, is_plaintext: bool, shared_dir: Option<SharedDirId>) -> DirectoryOwner {
         DirectoryOwner {
             process: std::process::id().to_string(),
             bootstrap_servers: self.bootstrap_servers(),
@@ -455,8 +458,12 @@ impl RunningBroker {
     ) -> Result<RunningBroker, StartError> {
         let bound = BoundBroker::bind(settings).await?;
         let voters = listener::voters(&bound.properties)?;
-        let voters =
-            voters.into_iter().map(|(id, HostPort { host, port })| QuorumNode { id, host, port, ..Default::default() });
+        let voters = voters.into_iter().map(|ConfiguredVoter { id, address: HostPort { host, port } }| QuorumNode {
+            id,
+            host,
+            port,
+            ..Default::default()
+        });
         let voters = voters.collect();
         bound.start_unless(stopped, voters).await
     }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ahash::RandomState;
-use strandline_common::ids::NodeId;
+use strandline_common::ids::{NodeId, TopicIdPartition};
 use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
@@ -20,10 +20,10 @@ use strandline_replica::{FetchRequestReplicaState, PartitionReadParams};
 use super::fetch::{add_leader_hint, partition_data, refuse, response_offsets};
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::fetching::config::FetchConfig;
-use crate::fetching::fetch_session::{FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget};
+use crate::fetching::fetch_session::{FetchTopicKey, PartitionFetchTarget};
 use crate::fetching::follower_sessions::{
-    FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition,
-    PartitionFetchPriority, PartitionKey,
+    ExaminedPartition, FollowerFetchContext, FollowerFetchPartitions, FollowerFetchSessions, FollowerSessionPartition,
+    PartitionFetchPriority,
 };
 use crate::fetching::long_poll::{self, DelayedFetch};
 use crate::fetching::throttling::FetchThrottle;
@@ -59,8 +59,11 @@ pub(super) async fn handle(
         sessions.open(requested, now)?
     } else {
         let forgotten = request.forgotten_topics_data.iter();
-        let forgotten: Vec<PartitionKey> =
-            forgotten.flat_map(|topic| topic.partitions.iter().map(|index| (topic.topic_id, *index))).collect();
+        let forgotten: Vec<TopicIdPartition> = forgotten
+            .flat_map(|topic| {
+                topic.partitions.iter().map(|index| TopicIdPartition { topic_id: topic.topic_id, partition: *index })
+            })
+            .collect();
         match sessions.next_context(session_id, epoch, requested, &forgotten, now) {
             Ok(fetch_context) => fetch_context,
             Err(error_code) => {
@@ -104,10 +107,20 @@ async fn find_listed_partitions(partitions: &LocalPartitions, request: &FetchReq
                 last_sent: None,
             };
             let found = partitions.find_by_id(topic.topic_id, partition.partition).await;
-            requested.push(((topic.topic_id, partition.partition), target, found));
+            requested.push((
+                TopicIdPartition { topic_id: topic.topic_id, partition: partition.partition },
+                target,
+                found,
+            ));
         }
     }
     requested
+}
+
+/// The bytes read from one partition, and its topic's counters.
+struct ReplicatedBytes {
+    counters: Arc<TopicTrafficCounters>,
+    bytes: usize,
 }
 
 /// The result of one pass over the partitions that need to be examined.
@@ -115,15 +128,15 @@ async fn find_listed_partitions(partitions: &LocalPartitions, request: &FetchReq
 struct FollowerReadResults {
     /// The partitions to include in the response.
     replies: Vec<(PartitionFetchTarget, PartitionData)>,
-    examined: HashMap<PartitionKey, (Option<LastFetchResponseOffsets>, PartitionFetchPriority), RandomState>,
+    examined: HashMap<TopicIdPartition, ExaminedPartition, RandomState>,
     bytes: usize,
     /// Whether the response must be sent now, even if it is smaller than `min_bytes`.
     is_due: bool,
     /// Whether there is a new high watermark or log start offset.
     has_updates: bool,
     throttling: FetchThrottle,
-    /// The bytes read from each partition with its topic's counters, if the broker has metrics enabled.
-    traffic: Vec<(Arc<TopicTrafficCounters>, usize)>,
+    /// Empty unless the broker has metrics enabled.
+    traffic: Vec<ReplicatedBytes>,
 }
 
 impl long_poll::DelayedFetchProgress for FollowerReadResults {
@@ -153,7 +166,7 @@ struct FollowerReadParams<'a> {
     now: Duration,
     max_bytes: usize,
     /// The partitions for which this request has already recorded the follower's position.
-    recorded_positions: HashSet<PartitionKey, RandomState>,
+    recorded_positions: HashSet<TopicIdPartition, RandomState>,
     results: FollowerReadResults,
 }
 
@@ -210,7 +223,7 @@ fn examine_partition(
     requested_at: Duration,
     now: Duration,
     max_response_bytes: usize,
-    recorded_positions: &mut HashSet<PartitionKey, RandomState>,
+    recorded_positions: &mut HashSet<TopicIdPartition, RandomState>,
     results: &mut FollowerReadResults,
 ) {
     entry.begin();
@@ -219,7 +232,9 @@ fn examine_partition(
         Ok(partition) => partition,
         Err(code) => {
             results.is_due = true;
-            results.examined.insert(entry.key, (None, PartitionFetchPriority::Due));
+            results
+                .examined
+                .insert(entry.key, ExaminedPartition { sent_offsets: None, priority: PartitionFetchPriority::Due });
             let data = PartitionData { aborted_transactions: Some(Vec::new()), ..refuse(target, *code) };
             return results.replies.push((target.clone(), data));
         }
@@ -255,7 +270,7 @@ fn examine_partition(
     if bytes > 0
         && let Some(traffic) = partition.traffic()
     {
-        results.traffic.push((traffic.clone(), bytes));
+        results.traffic.push(ReplicatedBytes { counters: traffic.clone(), bytes });
     }
     results.is_due |= has_failed || (has_more && !is_withheld);
     // A new high watermark alone is no reason to respond to a throttled follower.
@@ -269,7 +284,9 @@ fn examine_partition(
         0 => PartitionFetchPriority::Idle,
         _ => PartitionFetchPriority::DueLast,
     };
-    results.examined.insert(entry.key, ((!has_failed).then_some(current_offsets), priority));
+    results
+        .examined
+        .insert(entry.key, ExaminedPartition { sent_offsets: (!has_failed).then_some(current_offsets), priority });
     if has_failed || bytes > 0 || target.last_sent != Some(current_offsets) {
         results.replies.push((target.clone(), data));
     }
@@ -283,8 +300,8 @@ fn respond(
 ) -> FetchResponse {
     fetch_context.record_response(&results.examined);
     results.throttling.charge_quota(partitions);
-    for (traffic, bytes) in &results.traffic {
-        traffic.add(TopicCounterKind::ReplicationOut, *bytes as u64);
+    for ReplicatedBytes { counters, bytes } in &results.traffic {
+        counters.add(TopicCounterKind::ReplicationOut, *bytes as u64);
     }
 
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();

@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use strandline_common::ids::Uuid;
+use strandline_common::ids::{TopicIdPartition, Uuid};
 use strandline_coordinator::share::partition::acknowledge::AcknowledgeType;
 use strandline_protocol::messages::share_acknowledge::{
     AcknowledgementBatch, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareAcknowledgeRequest,
@@ -23,7 +23,7 @@ use strandline_protocol::messages::share_acknowledge::{
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
 
-use super::share_requests::{ShareAcknowledgeResult, acknowledge, check, leader};
+use super::share_requests::{ShareAcknowledgeResult, ShareMemberIds, acknowledge, check, leader};
 use super::{ApiHandlerOutcome, RequestContext};
 use crate::metadata::AdvertisedEndpoint;
 use crate::shares::SharePartitionManager;
@@ -33,10 +33,11 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: ShareAcknowledgeRequest,
 ) -> ApiHandlerOutcome<ShareAcknowledgeResponse> {
-    let (group_id, member_id) = match check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
-        Ok(ids) => ids,
-        Err((code, reason)) => return refuse(code, reason),
-    };
+    let ShareMemberIds { group_id, member_id } =
+        match check(context, request.group_id.as_ref(), request.member_id.as_ref()) {
+            Ok(ids) => ids,
+            Err((code, reason)) => return refuse(code, reason),
+        };
 
     let epoch = request.share_session_epoch;
     if let Err(code) = shares.sessions.acknowledge(&group_id, &member_id, epoch) {
@@ -51,7 +52,7 @@ pub(super) async fn handle(
         let batches = partition.acknowledgement_batches.into_iter();
         let batches =
             batches.map(|batch| (batch.first_offset, batch.last_offset, decode_acknowledge_types(&batch))).collect();
-        ((topic, partition.partition_index), batches)
+        (TopicIdPartition { topic_id: topic, partition: partition.partition_index }, batches)
     });
     let batches = batches.collect();
     let results = acknowledge(shares, context, &group_id, &member_id, request.is_renew_ack, batches).await;
@@ -60,7 +61,7 @@ pub(super) async fn handle(
 
     let mut topics: BTreeMap<Uuid, Vec<PartitionData>> = BTreeMap::new();
     let mut endpoints: Vec<NodeEndpoint> = Vec::new();
-    for ShareAcknowledgeResult { partition: (topic_id, index), result } in results {
+    for ShareAcknowledgeResult { partition: TopicIdPartition { topic_id, partition: index }, result } in results {
         let mut data = PartitionData { partition_index: index, ..Default::default() };
         if let Err(code) = result {
             data.error_code = code;

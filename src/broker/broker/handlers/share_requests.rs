@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use strandline_common::ids::{Offset, Uuid};
+use strandline_common::ids::{Offset, TopicIdPartition, Uuid};
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_coordinator::share::partition::acknowledge::{AcknowledgeType, ShareAcknowledgement, is_well_formed};
 use strandline_protocol::acl::Operation;
@@ -24,8 +24,14 @@ pub(super) type AcknowledgedRanges = Vec<(Offset, Offset, Vec<Option<Acknowledge
 /// The result of the acknowledgements for one partition.
 #[derive(Debug)]
 pub(super) struct ShareAcknowledgeResult {
-    pub(super) partition: (Uuid, i32),
+    pub(super) partition: TopicIdPartition,
     pub(super) result: Result<(), ErrorCode>,
+}
+
+/// The validated IDs in a share request.
+pub(super) struct ShareMemberIds {
+    pub(super) group_id: String,
+    pub(super) member_id: String,
 }
 
 /// Validates a request's group id and member id, and returns them.
@@ -36,7 +42,7 @@ pub(super) fn check(
     context: &RequestContext,
     group_id: Option<&Str>,
     member_id: Option<&Str>,
-) -> Result<(String, String), (ErrorCode, &'static str)> {
+) -> Result<ShareMemberIds, (ErrorCode, &'static str)> {
     let group_id =
         group_id.filter(|id| !id.is_empty()).ok_or((ErrorCode::INVALID_REQUEST, "Invalid group id in the request."))?;
     if !context.authorize(Operation::Read, AuthorizerResource::group(group_id)) {
@@ -45,7 +51,7 @@ pub(super) fn check(
 
     let member_id = member_id.filter(|id| (1..=MAX_MEMBER_ID_LEN).contains(&id.len()));
     let member_id = member_id.ok_or((ErrorCode::INVALID_REQUEST, "Invalid member id in the request."))?;
-    Ok((group_id.to_string(), member_id.to_string()))
+    Ok(ShareMemberIds { group_id: group_id.to_string(), member_id: member_id.to_string() })
 }
 
 /// Returns whether the client may read a topic. An unknown topic id passes, because it gets its own error.
@@ -64,14 +70,17 @@ pub(super) async fn acknowledge(
     group_id: &str,
     member_id: &str,
     may_renew: bool,
-    partitions: Vec<((Uuid, i32), AcknowledgedRanges)>,
+    partitions: Vec<(TopicIdPartition, AcknowledgedRanges)>,
 ) -> Vec<ShareAcknowledgeResult> {
     let results = partitions.into_iter().map(|(partition, batches)| async move {
         let result = async {
-            let key =
-                SharePartitionKey { group_id: group_id.to_owned(), topic_id: partition.0, partition: partition.1 };
+            let key = SharePartitionKey {
+                group_id: group_id.to_owned(),
+                topic_id: partition.topic_id,
+                partition: partition.partition,
+            };
 
-            if !may_read(shares, context, partition.0) {
+            if !may_read(shares, context, partition.topic_id) {
                 return Err(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
             }
             shares.partition(&key).await?;

@@ -19,6 +19,7 @@ use strandline_protocol::{ApiKey, ErrorCode, Frame, RequestHeader, decode_any_re
 use super::super::parts::{frame_of, merged, without_size};
 use super::super::{decode_any, encode_reply, execute, route};
 use super::{is_from_replica, refuse_decoded};
+use crate::request_faults::DueTopicError;
 use crate::{Broker, Connection, ResponseAction, ResponseActionFuture};
 
 /// The APIs whose responses are altered.
@@ -42,7 +43,7 @@ pub(super) fn fault_response(
         return None;
     }
 
-    let faults = faults.into_iter().map(|(fault_id, name, code)| {
+    let faults = faults.into_iter().map(|DueTopicError { fault_id, topic: name, code }| {
         let id = broker.controller().read(|image| image.topic(&name).map(|topic| topic.id));
         InjectedTopicFault { fault_id, code, topic: TopicNameAndId { name, id } }
     });
@@ -126,7 +127,7 @@ async fn handle_then_inject_errors(
 
 /// Sets the topic's error in a response. Returns `None` if the response does not contain the topic.
 fn inject_errors(header: &RequestHeader, answer: Frame, due: &InjectedTopicFault) -> Option<ResponseAction> {
-    let (_, mut answer) = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?;
+    let mut answer = decode_any_response(header.api_key, without_size(answer), header.api_version).ok()?.message;
     let is_refused = error_response::refuse_topics(&mut *answer, header.api_version, Some(&due.topic), due.code);
     is_refused.then(|| encode_reply(header, &*answer))
 }
