@@ -95,7 +95,7 @@ async fn a_request_to_a_silent_broker_fails_within_half_a_second_of_the_election
 
 #[tokio::test]
 async fn a_silent_witness_does_not_delay_the_next_check() {
-    let (frozen, healthy, network, clock) = connect_with(ConfigScope::Admin, &[]).await;
+    let (healthy, frozen, network, clock) = connect_with(ConfigScope::Admin, &[]).await;
     frozen.on(|_: HeartbeatRequest, _| ScriptedResponse::Silence);
     frozen.on(|_: MetadataRequest, _| ScriptedResponse::Silence);
     // The healthy broker becomes a suspect first, so the frozen one is chosen as its witness.
@@ -106,14 +106,14 @@ async fn a_silent_witness_does_not_delay_the_next_check() {
     let request = HeartbeatRequest::default();
     let call_frozen = async {
         clock.sleep(Duration::from_millis(600)).await;
-        network.call(1, &request).await
+        network.call(2, &request).await
     };
     let election = async {
         clock.sleep(Duration::from_secs(2)).await;
-        report(&healthy, true);
+        healthy.on(|request: MetadataRequest, _| ScriptedResponse::Reply(metadata(&request, 1)));
         clock.monotonic()
     };
-    let all = async { tokio::join!(network.call(2, &request), call_frozen, election) };
+    let all = async { tokio::join!(network.call(1, &request), call_frozen, election) };
     let (healthy_result, frozen_result, elected_at) = while_time_passes(&clock, all).await;
 
     assert!(healthy_result.is_ok());
