@@ -25,6 +25,7 @@ from clusters import SYSTEMS, Cluster, running
 from confluent_kafka import Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, OffsetSpec
 from measures import latency
+from readme import update_readme
 from report import RUNS, Figures, Runs, cell, collected, publish, table
 
 import strandline as sl
@@ -321,6 +322,8 @@ def main() -> None:
 
     tables = [speed_table(volumes, setups), largest_amplification(volumes), latency_table(volumes, setups)]
     publish("replay", *tables, write=options.write)
+    if options.write:
+        update_readme()
 
 
 if __name__ == "__main__":
