@@ -107,19 +107,24 @@ def benchmark_pages() -> str:
     [
         (r"starts in (\S+) ms", r"Time from startup to first response \(ms\) \|[^|]+"),
         (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
-        (r"killed leader in (\S+) s", r"Killed \| Strandline "),
-        (r"unplugged leader takes (\S+) s", r"Unplugged \| Strandline "),
+        (r"silent leader in (\S+) s", r"Unplugged \| Strandline "),
         (r"reads a topic \[\S+ to (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
-        (r"hung disk takes (\S+) s", r"Hung disk \| Strandline "),
-        (r"against Kafka's (\S+) s", r"Hung disk \| Kafka "),
     ],
-    ids=["startup", "memory", "killed", "unplugged", "arrow", "hung-disk", "hung-disk-kafka"],
+    ids=["startup", "memory", "unplugged", "arrow"],
 )
 def test_figure_in_readme_prose_matches_the_benchmark_pages(claim: str, row: str) -> None:
     """`make bench` updates README's table, but not the rounded figures in its prose."""
     [claimed] = re.findall(claim, readme_prose())
     [measured] = re.findall(rf"\| {row}\| (\S+)", benchmark_pages())
     assert float(claimed) == pytest.approx(float(measured), rel=0.03)
+
+
+def test_readme_states_the_capacity_of_one_broker_and_of_three_replicas() -> None:
+    [claimed] = re.findall(r"([\d.]+) million records/s on one broker, and ([\d.]+) million with", readme_prose())
+    measured = re.findall(r"^\| 16 KB batches \|[^|]+\| (\S+)", benchmark_pages(), re.MULTILINE)
+
+    millions = [float(rate.replace(",", "")) / 1e6 for rate in measured]
+    assert list(map(float, claimed)) == pytest.approx(millions, rel=0.03)
 
 
 def test_readme_states_the_slowest_read_into_a_table() -> None:
