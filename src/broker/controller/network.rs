@@ -448,6 +448,17 @@ pub(super) struct PeerConnection {
     target: QuorumNode,
 }
 
+impl PeerConnection {
+    /// Converts a follower's vote for openraft's leader.
+    ///
+    /// This node can win a term while it is collecting votes for the next one. openraft would adopt such a vote for
+    /// itself, and stay the leader without ever replicating or campaigning again. A vote for nobody makes it step down.
+    fn vote_for_leader(&self, vote: Vote) -> Vote {
+        let is_own_candidacy = !vote.committed && vote.leader_id.voted_for == Some(self.peers.local_node.id);
+        if is_own_candidacy { super::vote::undecided(vote.leader_id.term) } else { vote }
+    }
+}
+
 type RpcResult<R, E = openraft::error::Infallible> = Result<R, RPCError<NodeId, QuorumNode, RaftError<NodeId, E>>>;
 
 fn unreachable(problem: impl fmt::Display) -> Unreachable {
@@ -488,9 +499,10 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
 
         let response = wire::read_append_response(&response).map_err(unreachable)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-        if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
-            self.peers.record_append_response(self.target.id, response.is_success() && last >= request.leader_commit);
+        if let AppendEntriesResponse::HigherVote(vote) = response {
+            return Ok(AppendEntriesResponse::HigherVote(self.vote_for_leader(vote)));
         }
+        self.peers.record_append_response(self.target.id, response.is_success() && last >= request.leader_commit);
         Ok(response)
     }
 
@@ -523,7 +535,9 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
             let mismatch = InstallSnapshotError::SnapshotMismatch(SnapshotMismatch { expect, got });
             return Err(RemoteError::new(self.target.id, RaftError::APIError(mismatch)).into());
         }
-        Ok(InstallSnapshotResponse { vote: wire::read_vote(&response.vote).map_err(unreachable)? })
+        Ok(InstallSnapshotResponse {
+            vote: self.vote_for_leader(wire::read_vote(&response.vote).map_err(unreachable)?),
+        })
     }
 
     /// Retries until the voter responds. openraft cancels the call when the election ends.

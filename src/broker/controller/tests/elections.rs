@@ -85,6 +85,34 @@ async fn candidates_that_do_not_wait_for_slow_disks_never_win() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_leader_whose_followers_voted_for_it_in_a_later_term_campaigns_again() {
+    let quorum = Quorum::start(3, NEVER).await;
+    let leader = quorum.leader(&[1, 2, 3]).await;
+    let ballot = types::Vote::new(epoch(&quorum, leader) + 1, leader);
+
+    // The followers grant a vote only after their lease has expired.
+    quorum.net.cut.lock().extend([(1, 2), (1, 3), (2, 1), (2, 3), (3, 1), (3, 2)]);
+    let stranded = quorum.nodes[&leader].clone();
+    let proposal = tokio::spawn(async move { create_topic(&stranded, "only on the leader").await });
+    sleep_secs(2).await;
+    for follower in quorum.others(leader) {
+        let core = &quorum.nodes[&follower].core;
+        let last_log_id = core.own_state().await.unwrap().last_log_id;
+        let response = core.raft().vote(openraft::raft::VoteRequest { vote: ballot, last_log_id }).await.unwrap();
+        assert!(response.vote_granted);
+    }
+
+    // With one follower left, only the node with the longer log can win.
+    let absent = quorum.others(leader)[0];
+    quorum.net.heal();
+    quorum.net.cut(absent, &quorum.others(absent));
+    sleep_secs(5).await;
+    soon(create_topic(&quorum.nodes[&quorum.leader(&[leader]).await], "tide")).await.unwrap();
+    proposal.abort();
+    quorum.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_voter_that_was_cut_off_does_not_raise_the_term() {
     let quorum = Quorum::start(3, NEVER).await;
     let leader = quorum.leader(&[1, 2, 3]).await;
