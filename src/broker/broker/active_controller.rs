@@ -354,6 +354,7 @@ impl ActiveController {
         let late = due.map_or(Duration::ZERO, |due| now.saturating_sub(due));
         if late >= SUSPENSION_THRESHOLD {
             self.sessions.lock().extend_after_pause(late, now);
+            self.metadata.controller.note_pause(late);
         }
         if late >= MIN_LOGGED_SUSPENSION {
             tracing::warn!(?late, "this process was paused: broker sessions are extended by that time");

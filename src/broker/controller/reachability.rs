@@ -92,6 +92,10 @@ impl LeaderReachability {
         self.cooldown_until = Duration::ZERO;
     }
 
+    fn note_pause(&mut self, pause: Duration) {
+        self.silent_since += pause;
+    }
+
     /// Records a follower's report, and returns whether the leader should resign.
     fn note_report(&mut self, max_silence: Duration, now: Duration) -> bool {
         let series = self.reports.filter(|series| now < series.last_at + REPORT_LIFETIME);
@@ -130,6 +134,11 @@ impl Controller {
     /// Records that a broker on another node has sent a heartbeat or a registration to this node.
     pub fn note_broker_contact(&self) {
         self.core.reachability.lock().note_broker_contact(self.core.clock.monotonic());
+    }
+
+    /// Records that this process was suspended for `pause`, during which no broker could have reached it.
+    pub fn note_pause(&self, pause: Duration) {
+        self.core.reachability.lock().note_pause(pause);
     }
 
     /// Resigns because this node is slow, if the other voters can elect a successor. Returns whether they can.
@@ -206,6 +215,15 @@ mod tests {
     #[test]
     fn leader_reached_by_one_broker_does_not_resign() {
         assert!(resignations(|_| true, |tick| tick % 20 == 0).is_empty());
+    }
+
+    #[test]
+    fn a_pause_of_the_leader_does_not_count_as_silence() {
+        let mut state = LeaderReachability::default();
+        state.note_pause(Duration::from_secs(60));
+        let resigns_at =
+            (600..700).find(|tick| state.note_report(Duration::from_secs(4), Duration::from_millis(tick * 100)));
+        assert_eq!(resigns_at, Some(640));
     }
 
     #[test]

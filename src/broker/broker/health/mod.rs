@@ -41,6 +41,8 @@ use strays::StrayDirectories;
 const CHECKS_PER_LISTING: u32 = 60;
 /// The same, while there are stray directories that an operator may remove.
 const CHECKS_PER_LISTING_WITH_STRAYS: u32 = 3;
+/// A check that is this late follows a pause of the process, and waits as long again.
+const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// The lower bound for [`max_age`]. It leaves time for an election.
 const MAX_AGE_FLOOR: Duration = Duration::from_secs(3);
 
@@ -255,7 +257,16 @@ impl HealthMonitor {
         let mut logged: BTreeSet<Str> = BTreeSet::new();
         let mut ticks_since_dir_scan = 0;
 
-        while node.next_tick().await.is_some() {
+        loop {
+            let due_at = node.socket_clock.monotonic() + Duration::from_secs(1);
+            if node.next_tick().await.is_none() {
+                return;
+            }
+            // After this process was suspended, all peers look silent until they have had time to respond.
+            if node.socket_clock.monotonic() >= due_at + PAUSE_THRESHOLD {
+                node.shutdown.unless_begun(node.socket_clock.sleep(PAUSE_THRESHOLD)).await;
+            }
+
             // Scanning the data directory for stray directories reads the disk, so it does not run on every tick.
             let has_strays = !self.strays.lock().is_empty();
             let listing_interval = if has_strays { CHECKS_PER_LISTING_WITH_STRAYS } else { CHECKS_PER_LISTING };
