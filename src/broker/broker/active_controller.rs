@@ -25,13 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::address::HostPort;
 use strandline_common::ids::{NodeId, Offset, Timestamp};
 use strandline_config::ConfigValues;
 use strandline_config::broker as key;
 use strandline_config::topic as topic_key;
 use strandline_controller::MetadataUpdate;
 use strandline_controller::sessions::BrokerSessions;
+use strandline_metadata::image::EndpointImage;
 use strandline_metadata::plan::{
     CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction, ReportedReplicaLogEnd, ReportedReplicaLogEnds,
 };
@@ -443,7 +443,9 @@ impl ActiveController {
     /// Returns whether a broker's port is closed. Until its heartbeat is overdue, the address must also be verified as
     /// the broker's current address.
     async fn is_broker_down(&self, id: NodeId, overdue_at: Duration) -> bool {
-        let Some(HostPort { host, port }) = self.broker_channel.address_of(id) else { return false };
+        // A broker registers its inter-broker listener first.
+        let endpoint = self.metadata.read(|image| image.broker(id)?.endpoints.first().cloned());
+        let Some(EndpointImage { host, port, .. }) = endpoint else { return false };
         let dialer = self.broker_channel.dialer();
         let source = self.heartbeat_sources.lock().get(&id).copied();
         let is_overdue = self.node.socket_clock.monotonic() >= overdue_at;

@@ -208,7 +208,9 @@ impl BrokerLifecycle {
     }
 
     fn registration_request(&self) -> BrokerRegistrationRequest {
-        let endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
+        let mut endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
+        // The controller probes the first endpoint, because a dedicated controller cannot know the listener's name.
+        endpoints.sort_by_key(|endpoint| !endpoint.name.eq_ignore_ascii_case(&self.node.inter_broker_listener));
         let registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
 
         let listeners = registration.endpoints.into_iter().map(|endpoint| Listener {
