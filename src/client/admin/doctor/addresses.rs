@@ -139,7 +139,9 @@ fn check_advertised_addresses(
         }
     }
 
-    if failed.is_empty() && !diagnostics.brokers.is_empty() {
+    // The metadata omits fenced brokers, which only the health check tries.
+    let has_silent_broker = diagnostics.health.brokers.iter().any(|broker| broker.response.is_err());
+    if failed.is_empty() && !has_silent_broker && !diagnostics.brokers.is_empty() {
         let addresses = truncated_list(diagnostics.brokers.iter().map(|(_, check)| check.address()));
         let text = match diagnostics.brokers.len() {
             1 => format!("The broker is reachable at its advertised address, {addresses}."),

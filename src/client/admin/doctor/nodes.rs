@@ -36,8 +36,9 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         let mut letters = text.chars();
         let first: String = letters.next().into_iter().flat_map(char::to_uppercase).collect();
         let text = format!("{first}{}.", letters.as_str());
-        // A broker that is not serving is only a warning: other brokers take over, so clients do not notice.
-        let is_data_at_risk = matches!(code, DiagnosticCode::LogDamaged | DiagnosticCode::LogLost);
+        // A broker that runs without serving is only a warning: it still replicates, and other brokers take over.
+        let is_data_at_risk =
+            cause == NO_ANSWER || matches!(code, DiagnosticCode::LogDamaged | DiagnosticCode::LogLost);
         if is_data_at_risk || (is_severe && code != DiagnosticCode::NodeNotServing) {
             report.problem(code, text)
         } else {
