@@ -374,6 +374,10 @@ impl Fetcher {
             let result = topic.and_then(|topic| results.remove(&(topic, requested.name.partition)));
             match result {
                 Some(result) => {
+                    if result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+                        // The broker may have been replaced without knowing its successor.
+                        self.network.deprioritize(node);
+                    }
                     self.note_leader(requested, &result, &response);
                     self.on_partition_response(node, requested, result);
                 }

@@ -305,7 +305,7 @@ impl ProducerSender {
     ) {
         self.count_response(now, &sent, &result);
         self.brokers.on_request_completed(&self.network, node, now, result.as_ref().err());
-        // A broker that fails or times out may be isolated, so prefer other brokers for metadata.
+        // A broker that fails, times out or denies its leadership may be isolated, so prefer other brokers for metadata.
         let should_deprioritize = match &result {
             Err(error) => error.wants_metadata(),
             Ok(response) => {
@@ -313,7 +313,9 @@ impl ProducerSender {
                 let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
                 let is_all_written = partitions.clone().all(|partition| partition.error_code.is_none());
                 self.network.note_response(node, is_all_written);
-                partitions.any(|partition| partition.error_code == ErrorCode::REQUEST_TIMED_OUT)
+                partitions.any(|partition| {
+                    matches!(partition.error_code, ErrorCode::REQUEST_TIMED_OUT | ErrorCode::NOT_LEADER_OR_FOLLOWER)
+                })
             }
         };
 

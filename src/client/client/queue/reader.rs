@@ -331,6 +331,8 @@ impl ShareConsumerInner {
                     }
                     code => {
                         self.network.record_error(&subject, &ClientError::kafka(code, subject.as_str()));
+                        // The broker may have been replaced without knowing its successor.
+                        self.network.deprioritize(node);
                         self.on_partition_moved(&topic_metadata.name, &partition, &response.node_endpoints);
                     }
                 }

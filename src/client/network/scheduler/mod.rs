@@ -138,6 +138,12 @@ async fn execute(network: Arc<NetworkClient>, request: PlannedRequest, options: 
         if result.as_ref().is_err_and(ClientError::retriable) {
             stale_topics.insert(fetch.partition.topic.as_str().into());
         }
+        // The broker may have been replaced without knowing its successor.
+        if let (Some(leader), Err(error)) = (request.leader, result)
+            && error.code() == Some(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+        {
+            network.deprioritize(leader);
+        }
     }
 
     if !stale_topics.is_empty() && lost_time < timeout {
