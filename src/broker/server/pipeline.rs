@@ -256,16 +256,20 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     }
 }
 
-/// Returns whether every unfinished request in `earlier` allows `next` to begin.
+/// Returns whether every request in `earlier` allows `next` to begin.
 fn may_begin<'a>(mut earlier: impl Iterator<Item = &'a InFlightRequest>, next: RequestConcurrencyClass) -> bool {
     earlier.all(|slot| match slot {
         InFlightRequest::Running(work) => work.concurrency_class.allows(next),
+        // The client would repeat a request that is executed but never answered.
+        InFlightRequest::Done(ResponseAction::Close(_) | ResponseAction::Last(..)) => false,
         InFlightRequest::Done(_) => true,
     })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     #[test]
@@ -280,6 +284,12 @@ mod tests {
     }
 
     #[test]
+    fn no_request_begins_behind_one_that_closes_the_connection() {
+        let pipeline = VecDeque::from([InFlightRequest::Done(ResponseAction::Close(String::new()))]);
+        assert!(!pipeline.may_begin(RequestConcurrencyClass::Produce));
+    }
+
+    #[test]
     fn a_full_pipeline_resumes_reading_after_its_requests_complete() {
         for (request_bytes, capacity) in [(1, MAX_IN_FLIGHT_REQUESTS), (MAX_BUFFERED_BYTES / 4, 4)] {
             let mut pipeline = VecDeque::<InFlightRequest>::new();
@@ -288,7 +298,7 @@ mod tests {
                 for number in numbers.clone() {
                     assert!(pipeline.may_read());
                     let reply: ResponseActionFuture =
-                        Box::pin(std::future::ready(ResponseAction::Close(number.to_string())));
+                        Box::pin(std::future::ready(ResponseAction::Mute(None, Duration::from_secs(number as u64))));
                     let request = RunningRequest::new(reply, request_bytes, RequestConcurrencyClass::Fetch, false);
                     pipeline.push(InFlightRequest::Running(request));
                 }
@@ -297,7 +307,7 @@ mod tests {
                 pipeline.advance(&mut Context::from_waker(Waker::noop()));
                 for number in numbers {
                     assert!(
-                        matches!(pipeline.pop_reply(), Some(ResponseAction::Close(text)) if text == number.to_string())
+                        matches!(pipeline.pop_reply(), Some(ResponseAction::Mute(_, time)) if time.as_secs() == number as u64)
                     );
                 }
             }
