@@ -1,4 +1,5 @@
-//! The active controller's background tasks: fencing dead brokers, and restoring preferred leaders.
+//! The active controller's background tasks: fencing dead brokers, restoring preferred leaders, and completing
+//! reassignments.
 //!
 //! ```text
 //! a heartbeat arrives       the broker's session is renewed
@@ -19,7 +20,7 @@
 //! These tasks run only while this node is the active controller. The controller does not track its own heartbeats, so
 //! a jump of its clock cannot fence it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,6 +42,7 @@ use tokio::sync::Notify;
 use super::Connection;
 use super::client_refresh::schedule::RefreshSchedule;
 use super::clock_skew::ClockSkewTracker;
+use super::handover::Handovers;
 use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
 use super::peers::broker_channel::InterBrokerChannel;
@@ -83,7 +85,10 @@ pub(super) struct ActiveController {
     /// The reported corrupt replicas. Lock this after the metadata image, never before it.
     corrupt_replicas: Arc<Mutex<CorruptReplicaReports>>,
     pub(super) clock_skew: Mutex<ClockSkewTracker>,
+    pub(super) handovers: Arc<Handovers>,
     pub(super) slow_brokers: Arc<SlowBrokerHandover>,
+    /// The brokers with a full disk whose handover is in progress.
+    leaving_full_disks: Arc<Mutex<HashSet<NodeId>>>,
     /// Lock this after the metadata image, never before it.
     refresh_schedule: Mutex<RefreshSchedule>,
 }
@@ -111,9 +116,12 @@ pub(super) fn start(controller: &Arc<ActiveController>) {
 
 impl ActiveController {
     pub(super) fn new(metadata: Arc<ClusterMetadata>, broker_channel: Arc<InterBrokerChannel>) -> ActiveController {
+        let handovers = Handovers::new(metadata.clone());
         ActiveController {
             node: metadata.node.clone(),
-            slow_brokers: SlowBrokerHandover::new(metadata.clone()),
+            slow_brokers: SlowBrokerHandover::new(metadata.clone(), handovers.clone()),
+            handovers,
+            leaving_full_disks: Arc::default(),
             metadata,
             broker_channel,
             sessions: Mutex::default(),
@@ -139,6 +147,7 @@ impl ActiveController {
             self.metadata.controller.resign_when_unreachable(max_silence),
             self.monitor_broker_sessions(),
             self.balance_leaders(),
+            self.handovers.complete_reassignments(),
             self.elect_unclean_leaders(),
             self.metadata.complete_internal_topics(),
             self.metadata.remove_expired_tokens()
@@ -245,17 +254,27 @@ impl ActiveController {
 
     /// Records whether a broker's disk is full. If so, moves its partitions to replicas that have free space.
     pub(super) async fn record_disk_state(&self, id: NodeId, is_full: bool) {
-        // The first step records the state, and the second moves the partitions.
-        for _ in 0..2 {
-            if self.metadata.read(|image| plan::report_disk_state(image, id, is_full).is_empty()) {
-                return;
-            }
-            let decide = move |image: &MetadataImage| Ok(((), plan::report_disk_state(image, id, is_full)));
-            if let Err(refusal) = self.metadata.change(decide).await {
-                // The next heartbeat tries again.
-                return tracing::debug!(broker = id, %refusal, "could not record the state of a broker's disk");
-            }
+        let report = move |image: &MetadataImage| plan::report_disk_state(image, id, is_full);
+        if self.metadata.read(report).is_some()
+            && let Err(refusal) = self.metadata.change(move |image| Ok(((), Vec::from_iter(report(image))))).await
+        {
+            // The next heartbeat tries again.
+            return tracing::debug!(broker = id, %refusal, "could not record the state of a broker's disk");
         }
+
+        let has_partitions_to_move = self.metadata.read(|image| !plan::leave_full_disk(image, id).is_empty());
+        if !has_partitions_to_move || !self.leaving_full_disks.lock().insert(id) {
+            return;
+        }
+        let handing_over = self.handovers.hand_over(move |image| ((), plan::leave_full_disk(image, id)));
+        let leaving_full_disks = self.leaving_full_disks.clone();
+        self.node.shutdown.spawn(async move {
+            if let Err(refusal) = handing_over.await {
+                // The next heartbeat tries again.
+                tracing::debug!(broker = id, %refusal, "could not move partitions away from a full disk");
+            }
+            leaving_full_disks.lock().remove(&id);
+        });
     }
 
     /// Periodically moves leadership back to preferred leaders.
@@ -276,16 +295,16 @@ impl ActiveController {
 
     /// Runs one batch of preferred leader elections. Returns whether more may be needed.
     async fn elect_preferred_leaders(&self) -> bool {
-        let decide = |image: &MetadataImage| {
+        let plan = |image: &MetadataImage| {
             let records = plan::prefer_leaders(image, MAX_ELECTIONS_PER_BATCH);
-            Ok((records.len(), records))
+            (records.len(), records)
         };
-        match self.metadata.change(decide).await {
-            Ok(0) => false,
-            Ok(count) => {
-                tracing::info!(partitions = count, "elected preferred leaders");
-                count == MAX_ELECTIONS_PER_BATCH
+        match self.handovers.hand_over(plan).await {
+            Ok(outcome) if outcome.result > 0 && outcome.is_complete() => {
+                tracing::info!(partitions = outcome.result, "elected preferred leaders");
+                outcome.result == MAX_ELECTIONS_PER_BATCH
             }
+            Ok(_) => false,
             Err(refusal) => {
                 tracing::warn!(%refusal, "could not elect preferred leaders");
                 false

@@ -20,7 +20,7 @@ use super::rejected_batches::ProducePartitionKey;
 /// The maximum number of batches in one write. Any further batches are appended separately.
 const MAX_BATCHES: usize = 64;
 
-/// A batch's response, and the replication to await before sending it.
+/// A batch's response, and its replication if it is not committed yet.
 pub(super) type AppendOutcome = (PartitionProduceResponse, Option<(Arc<Partition>, PendingProduceAck)>);
 
 /// The settings that all requests in a burst must share.

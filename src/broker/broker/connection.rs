@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -75,6 +75,10 @@ pub struct Connection {
     pub(super) client_software: OnceLock<ClientSoftware>,
     pub(super) usage: ConnectionUsage,
     pub(super) spare_timer: SpareTimer,
+    /// Whether a request was rejected because this broker may have been replaced, since the last Metadata request.
+    pub(super) must_ask_elsewhere: AtomicBool,
+    /// How many produce requests await the replication of batches that a retry would duplicate.
+    pub(super) unrepeatable_requests: AtomicU32,
     /// The id of the broker that sends heartbeats on this connection, or -1.
     pub(super) heartbeat_broker_id: AtomicI32,
     /// How long the next request has been queued behind earlier requests, in microseconds. Used only for metrics.
@@ -101,6 +105,10 @@ impl Connection {
     /// Returns the client's principal.
     pub fn principal(&self) -> Arc<Principal> {
         self.principal.read().clone().unwrap_or_default()
+    }
+
+    pub(super) fn is_strandline_client(&self) -> bool {
+        self.client_software.get().is_some_and(|software| &*software.name == "strandline")
     }
 
     /// Sets the client's principal. Until then it is anonymous.

@@ -40,9 +40,6 @@ const PROBE_FILE: &str = ".disk-probe";
 pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// The interval between disk probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a broker waits before it reports a full disk. This lets its followers replicate the last records. Otherwise
-/// the broker would have to truncate them after becoming a follower, which needs disk space.
-const FULL_DISK_REPORT_DELAY: Duration = Duration::from_millis(300);
 
 /// Returns the configured disk space reserve.
 pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
@@ -64,12 +61,6 @@ pub(super) async fn monitor_disk_space(
         let working = partitions.clone();
         let failures = failures.clone();
         node.shutdown.blocking(move || check_disk_space(&working, &failures)).await;
-
-        // Before the first report, let the followers replicate the last records. Otherwise, this broker would have to
-        // truncate them as a follower, which needs disk space.
-        if disk_space.was_full() && !lifecycle.reports_full() {
-            node.shutdown.unless_begun(node.socket_clock.sleep(FULL_DISK_REPORT_DELAY)).await;
-        }
         lifecycle.report_full(disk_space.was_full());
     }
 }

@@ -21,6 +21,7 @@
 //! | [`IcebergSinkService`] | writes topics as Iceberg tables; another crate provides it | `tables` |
 //! | `BrokerLifecycle` | handles registration, heartbeats and controlled shutdown | `lifecycle` |
 //! | `LeaderLease` | detects when this broker may have been replaced as a leader | `leadership/` |
+//! | `Handovers`, `LeaderDrains` | drain a running leader before it is replaced | `handover/` |
 //! | `HealthMonitor` | reports this node's health to `/readyz`, the metrics and clients | `health/` |
 //! | `ActiveController` | runs the active controller's tasks, such as fencing dead brokers | `active_controller` |
 //!
@@ -45,6 +46,7 @@ mod end_session;
 mod fetching;
 #[doc(hidden)]
 pub mod handlers;
+mod handover;
 mod health;
 mod integrity;
 mod leadership;
@@ -76,7 +78,7 @@ pub mod tiered;
 mod timers;
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -221,6 +223,8 @@ impl Broker {
             client_software: OnceLock::new(),
             usage: Default::default(),
             spare_timer: Default::default(),
+            must_ask_elsewhere: AtomicBool::new(false),
+            unrepeatable_requests: AtomicU32::new(0),
             heartbeat_broker_id: AtomicI32::new(-1),
             queue_time_micros: AtomicU64::new(0),
             _count_guard: counted,

@@ -4,7 +4,7 @@
 //! registering  the broker registers at every startup, and receives a new broker epoch
 //! fenced       it stays fenced until it has applied the metadata up to its registration, and so knows its partitions
 //! serving      it sends a heartbeat to the controller every broker.heartbeat.interval.ms
-//! stopping     in a controlled shutdown, it waits until other brokers lead its partitions
+//! stopping     in a controlled shutdown, it drains its partitions, and waits until other brokers lead them
 //! ```
 //! If the controller rejects the broker's epoch because the registration is outdated or missing, the broker registers
 //! again. A broker whose disk is stalled asks to be fenced, because it cannot apply metadata about new partitions or
@@ -34,6 +34,7 @@ use tokio::sync::Notify;
 
 use super::Broker;
 use super::disk::{self, STALL_THRESHOLD};
+use super::handover::LeaderDrains;
 use super::leadership::LeaderRedirects;
 use super::metadata::ClusterMetadata;
 use super::node::LocalNode;
@@ -44,16 +45,16 @@ use super::{health, integrity};
 
 /// The backoff between registration attempts, for example while the previous incarnation's session is still alive.
 const REGISTRATION_BACKOFF: Duration = Duration::from_millis(100);
-/// The heartbeat interval while the broker is fenced or shutting down.
+/// The heartbeat interval while the broker is fenced, draining or shutting down.
 const FAST_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a broker waits for its own registration to appear in its metadata, before it asks to be fenced.
 const METADATA_WAIT: Duration = Duration::from_millis(500);
 /// The maximum heartbeat interval while the broker is slow, or one of its partitions needs recovery.
-const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
+const RECOVERY_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stopping broker waits for a controller to respond. An election takes up to half a second, but no
 /// controller remains if the whole cluster stops at the same time.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long a stopping broker waits for other brokers to take over its partitions.
+/// How long a stopping broker waits for other brokers to take over its partitions, including the drain.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Copy)]
@@ -76,6 +77,7 @@ pub(super) struct BrokerLifecycle {
     controller_channel: Arc<ControllerChannel>,
     replicas: Arc<ReplicaManager>,
     partitions: LocalPartitions,
+    drains: LeaderDrains,
     /// Held while repair decisions for damaged replicas are being applied.
     repair_lock: Arc<tokio::sync::Mutex<()>>,
     incarnation_id: Uuid,
@@ -133,6 +135,7 @@ impl BrokerLifecycle {
             controller_channel,
             replicas: partitions.replicas.clone(),
             partitions: partitions.clone(),
+            drains: LeaderDrains::new(partitions.clone()),
             repair_lock: Arc::default(),
             incarnation_id: Uuid::random(),
             heartbeat_trigger: Notify::new(),
@@ -315,6 +318,7 @@ impl BrokerLifecycle {
             slowness: slowness.cause,
             has_stuck_write: slowness.has_stuck_write,
             is_disk_busy: slowness.is_disk_busy,
+            completed_drains: Some(self.drains.completed(slowness.has_stuck_write)),
             ..Default::default()
         };
 
@@ -332,6 +336,10 @@ impl BrokerLifecycle {
         match response.error_code {
             ErrorCode::NONE => {
                 self.start_repairs(damaged, &response.repairs);
+                if self.drains.update(&response, sent_at + self.session_timeout()) {
+                    // Most partitions are drained as soon as they stop appending.
+                    self.trigger_heartbeat();
+                }
                 self.update_handover(&response);
                 self.update_lease(&response, sent_at, is_local);
                 self.update_cluster_time(&response);
@@ -439,8 +447,9 @@ impl BrokerLifecycle {
         self.replicas.set_stepped_aside(slow_broker);
 
         // A slow disk also delays the metadata, so this broker may not know yet which partitions it has lost.
-        let is_handing_over =
+        let awaits_metadata =
             slow_broker == Some(self.node.id) && !self.metadata.has_published(response.handover_offset);
+        let is_handing_over = awaits_metadata || self.drains.has_given_up();
         self.is_handing_over.store(is_handing_over, Ordering::Relaxed);
         self.node.lease.set_handing_over(is_handing_over);
         self.update_client_release();
@@ -476,7 +485,7 @@ impl BrokerLifecycle {
     }
 
     /// Returns whether heartbeats report that the disk is full.
-    pub(super) fn reports_full(&self) -> bool {
+    fn reports_full(&self) -> bool {
         self.is_disk_full.load(Ordering::Relaxed)
     }
 
@@ -544,7 +553,7 @@ impl BrokerLifecycle {
             let is_fenced = self.metadata.read(|image| image.broker(self.node.id).is_none_or(|broker| broker.fenced));
             let mut interval = if is_fenced { FAST_HEARTBEAT_INTERVAL } else { usual_interval };
             let awaits_handover = self.is_slow() || self.is_handing_over.load(Ordering::Relaxed);
-            if self.awaited_offset.lock().is_some() {
+            if self.awaited_offset.lock().is_some() || self.drains.has_requests() {
                 interval = FAST_HEARTBEAT_INTERVAL;
             } else if awaits_handover || self.is_recovering.load(Ordering::Relaxed) {
                 interval = interval.min(RECOVERY_HEARTBEAT_INTERVAL);
@@ -572,19 +581,23 @@ impl BrokerLifecycle {
         self.heartbeat_trigger.notify_one();
     }
 
-    /// Performs a controlled shutdown: asks the controller to move this broker's leaderships, and waits until other
-    /// brokers lead those partitions. Gives up after ten seconds, or if no controller responds within the time that an
+    /// Performs a controlled shutdown: drains this broker's partitions, asks the controller to move them, and waits until
+    /// other brokers lead them. Gives up after ten seconds, or if no controller responds within the time that an
     /// election takes. Does nothing if there is no other broker.
-    pub(super) async fn hand_over(&self) {
+    pub(super) async fn controlled_shutdown(&self) {
         let id = self.node.id;
         let has_others = self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != id));
         if self.node.epoch() < 0 || !has_others {
             return;
         }
 
-        self.is_leaving.store(true, Ordering::Release);
+        let handing_over = async {
+            self.drains.drain_all().await;
+            self.is_leaving.store(true, Ordering::Release);
+            self.request_shutdown().await;
+        };
         tokio::select! {
-            () = self.request_shutdown() => {}
+            () = handing_over => {}
             () = self.node.socket_clock.sleep(HANDOVER_TIMEOUT) => {
                 tracing::warn!(
                     "no broker took over within {HANDOVER_TIMEOUT:?}: stopping without handing over leadership"

@@ -363,7 +363,7 @@ impl Broker {
                 self.drain().await;
             }
             if hand_over && self.node.properties.get(key::CONTROLLED_SHUTDOWN_ENABLE) {
-                self.lifecycle.hand_over().await;
+                self.lifecycle.controlled_shutdown().await;
             }
 
             let deadline = self.node.socket_clock.monotonic() + CLOSE_TIMEOUT;

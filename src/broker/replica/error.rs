@@ -32,6 +32,9 @@ pub enum PartitionAppendError {
     /// This broker is not the partition's leader.
     #[error("{0}")]
     NotLeader(LeaderHint),
+    /// The partition is being drained for a planned handover.
+    #[error("the leader is handing over the partition")]
+    Draining,
     /// Too few replicas are in sync for acks=all.
     #[error("{in_sync} replicas are in sync: min.insync.replicas requires {needed}")]
     NotEnoughReplicas {
@@ -75,7 +78,9 @@ impl PartitionAppendError {
     /// Returns the error code to send to the client.
     pub fn code(&self) -> ErrorCode {
         let error = match self {
-            PartitionAppendError::NotLeader(_) => return ErrorCode::NOT_LEADER_OR_FOLLOWER,
+            PartitionAppendError::NotLeader(_) | PartitionAppendError::Draining => {
+                return ErrorCode::NOT_LEADER_OR_FOLLOWER;
+            }
             PartitionAppendError::NotEnoughReplicas { .. } => return ErrorCode::NOT_ENOUGH_REPLICAS,
             PartitionAppendError::Mirror(_) => return ErrorCode::POLICY_VIOLATION,
             PartitionAppendError::OtherEnd { .. } => return ErrorCode::OFFSET_OUT_OF_RANGE,

@@ -492,6 +492,13 @@ impl LeaderState {
         self.isr.len() < self.effective_min_isr()
     }
 
+    /// Returns whether the records before `end` are committed. The high watermark cannot advance while too few replicas
+    /// are in sync, so it then suffices that all `successors` have the records.
+    pub(super) fn has_replicated(&self, end: Offset, successors: &[NodeId]) -> bool {
+        let is_behind = |follower: &FollowerState| successors.contains(&follower.node) && follower.log_end < end;
+        self.high_watermark >= end || self.is_under_min_isr() && !self.followers.iter().any(is_behind)
+    }
+
     /// Returns the size of the controller's ISR.
     pub(super) fn isr_size(&self) -> usize {
         self.isr.len()

@@ -10,6 +10,7 @@
 //! | replica fetching | `fetcher`; `session` plans requests, `link` sends them, `lost` tracks failures |
 //! | replication throttling | `throttle` |
 //! | compaction and file deletion | `cleaner`, `trash` |
+//! | planned handovers | `drain` |
 //! | slow appends | `stalls`; `disk_latency` for slow disk detection |
 //! | slow followers | `slow_followers`, `probation` |
 //! | detection and repair of corrupt logs | `scrub`, `repair` |
@@ -27,6 +28,7 @@
 mod cleaner;
 mod coalescing;
 mod disk_latency;
+mod drain;
 mod election_times;
 mod error;
 mod fetcher;
@@ -64,6 +66,7 @@ mod throttle;
 mod trash;
 mod waiters;
 
+pub use drain::DrainEpochs;
 pub use error::{FetchError, FollowerAppendError, LeaderHint, PartitionAppendError};
 pub use fetcher::{
     LeaderClient, LeaderConnector, LeaderRequestError, LeaderResponseFuture, RemoteLogSource, RemoteLogStartFuture,
@@ -84,7 +87,6 @@ pub use roles::FetcherOptions;
 pub use scrub::LogScrubProgress;
 pub use session::FetchLimits;
 pub use shared_state::{IsrChangeRequest, IsrEligibility};
-pub use slow_followers::SlowFollowerPolicy;
 pub use snapshot::{LeaderPartitionSnapshot, ReplicaManagerSnapshot};
 pub use throttle::{ReplicationThrottleRates, ThrottledReplicaRoles};
 pub use waiters::{ChangedSessionPartitions, FetchSessionPartitionWatch, PartitionWaiter};

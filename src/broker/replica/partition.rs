@@ -68,14 +68,26 @@ pub struct PendingProduceAck {
 pub(super) struct PartitionInner {
     pub(super) log: Log,
     pub(super) role: ReplicaRole,
-    /// Incremented when this broker stops leading or the partition is retired, which invalidates the appends that await
-    /// replication.
+    /// Incremented when this broker stops leading, which invalidates the appends that await replication.
     pub(super) leadership_period: u32,
+    /// The high watermark at the end of the previous leadership period.
+    pub(super) previous_period_high_watermark: Offset,
+    /// The end of the last batch that a producer appended in this leadership period.
+    pub(super) produced_end: Offset,
     /// The high watermark in the last fetch response, which can be beyond the end of a lagging follower's log.
     pub(super) leader_high_watermark: Offset,
     /// The assigned replicas and the ISR in the last metadata image.
     replicas: Vec<NodeId>,
     isr: Vec<NodeId>,
+}
+
+impl PartitionInner {
+    fn stop_leading(&mut self) {
+        if let ReplicaRole::Leading(leadership) = std::mem::replace(&mut self.role, ReplicaRole::Following) {
+            self.previous_period_high_watermark = leadership.high_watermark();
+            self.leadership_period += 1;
+        }
+    }
 }
 
 /// This broker's replica of a partition.
@@ -91,8 +103,6 @@ pub struct Partition {
     leader_epoch: AtomicI32,
     partition_epoch: AtomicI32,
     pub(super) high_watermark: AtomicI64,
-    /// The end of the last append in this leadership period that was acknowledged without waiting for replication.
-    pub(super) early_ack_end: AtomicI64,
     /// The log end offset when this broker last became the leader.
     epoch_start_offset: AtomicI64,
     /// The offset up to which the log is durable in the object store (see [`remote_dir`](super::remote_dir)).
@@ -141,6 +151,8 @@ impl Partition {
                 log,
                 role: ReplicaRole::Following,
                 leadership_period: 0,
+                previous_period_high_watermark: 0,
+                produced_end: 0,
                 leader_high_watermark: 0,
                 replicas: Vec::new(),
                 isr: Vec::new(),
@@ -149,7 +161,6 @@ impl Partition {
             leader_epoch: AtomicI32::new(-1),
             partition_epoch: AtomicI32::new(-1),
             high_watermark: AtomicI64::new(high_watermark),
-            early_ack_end: AtomicI64::new(0),
             epoch_start_offset: AtomicI64::new(0),
             stored_end: AtomicI64::new(stored_end),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
@@ -211,15 +222,12 @@ impl Partition {
                     let (leadership, effects) =
                         LeaderState::new(spec.local_id, &metadata, high_watermark, log_end, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
-                    self.early_ack_end.store(0, Ordering::Release);
+                    inner.produced_end = 0;
                     effects
                 }
             }
         } else {
-            if matches!(inner.role, ReplicaRole::Leading(_)) {
-                inner.role = ReplicaRole::Following;
-                inner.leadership_period += 1;
-            }
+            inner.stop_leading();
             IsrUpdateOutcome::default()
         };
 
@@ -266,8 +274,7 @@ impl Partition {
     /// Ends the partition's role as leader or follower, because it is being deleted.
     pub(super) fn retire(&self) {
         let mut inner = self.inner.lock();
-        inner.role = ReplicaRole::Following;
-        inner.leadership_period += 1;
+        inner.stop_leading();
         self.leader.store(-1, Ordering::Release);
         drop(inner);
 

@@ -15,6 +15,7 @@ use strandline_metadata::plan::IsrMember;
 use strandline_metrics::Metrics;
 use tokio::sync::mpsc;
 
+use super::drain::DrainingPartitions;
 use super::election_times::ElectionTimes;
 use super::error::FollowerAppendError;
 use super::following::FetchPosition;
@@ -67,6 +68,7 @@ pub(super) struct SharedReplicaState {
     bucket: OnceLock<SharedFs>,
     pub(super) stalls: DiskStallMonitor,
     pub(super) slow_followers: SlowFollowers,
+    pub(super) draining: DrainingPartitions,
     /// Whether a log start offset has moved and needs to be checkpointed.
     pub(super) has_new_log_start: AtomicBool,
     pub(super) election_times: ElectionTimes,
@@ -86,6 +88,7 @@ impl SharedReplicaState {
             isr_receiver: Mutex::new(Some(isr_receiver)),
             truncation_hook: OnceLock::new(),
             clock_check: OnceLock::new(),
+            draining: DrainingPartitions::new(socket_clock.clone()),
             stalls: DiskStallMonitor::new(socket_clock, metrics.clone()),
             slow_followers: SlowFollowers::default(),
             metrics,

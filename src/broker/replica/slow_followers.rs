@@ -6,7 +6,6 @@
 //! controller has asked to step aside.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::RwLock;
@@ -27,15 +26,6 @@ struct SlowFollowersState {
     excluded: BTreeSet<NodeId>,
     /// The broker that has stepped aside, according to the last heartbeat response.
     stepped_aside: Option<NodeId>,
-}
-
-/// What a check of the followers may do.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SlowFollowerPolicy {
-    /// Remove slow followers from the ISRs.
-    Evict,
-    /// Leave them to `replica.lag.time.max.ms`.
-    Keep,
 }
 
 impl SlowFollowers {
@@ -75,30 +65,24 @@ impl SlowFollowers {
 }
 
 impl ReplicaManager {
-    /// Checks for slow followers. Call it every [`SLOWNESS_CHECK_INTERVAL`](super::SLOWNESS_CHECK_INTERVAL),
+    /// Removes slow followers from the ISRs. Call it every [`SLOWNESS_CHECK_INTERVAL`](super::SLOWNESS_CHECK_INTERVAL),
     /// with the socket clock's monotonic time. Never waits for the disk.
-    ///
-    /// Returns a partition whose followers all lag, which suggests that this broker is slow. Returns `None` if the
-    /// followers of any partition lack acknowledged records. Producers that do not wait for replication can outrun
-    /// healthy followers, and a new leader would discard their records.
-    pub fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> Option<TopicPartition> {
+    pub fn evict_slow_followers(&self, now: Duration) {
         // End the expired probations. Broker epoch -1 means that the epoch is unknown.
         self.shared_state.slow_followers.release(|node| self.shared_state.is_eligible(node, -1), now);
 
-        let mut lagging_partition = None;
-        let mut has_unreplicated_acks = false;
         for partition in self.all_open() {
-            let high_watermark = partition.high_watermark();
-            if !partition.is_leader() || high_watermark >= partition.log_end_offset() {
-                continue;
-            }
-
-            has_unreplicated_acks |= partition.early_ack_end.load(Ordering::Acquire) > high_watermark;
-            if partition.check_followers(policy, now) {
-                lagging_partition.get_or_insert_with(|| partition.id.clone());
+            if partition.is_leader() && partition.high_watermark() < partition.log_end_offset() {
+                partition.evict_slow_followers(now);
             }
         }
-        if has_unreplicated_acks { None } else { lagging_partition }
+    }
+
+    /// Ends the probation of every slow follower, and forgets their relapses.
+    pub fn end_probations(&self) {
+        let mut state = self.shared_state.slow_followers.0.write();
+        state.probations.clear();
+        state.excluded.clear();
     }
 
     /// Sets the broker that the controller has asked to step aside.
@@ -118,18 +102,12 @@ impl ReplicaManager {
 }
 
 impl Partition {
-    /// Returns whether all followers lag.
-    fn check_followers(&self, policy: SlowFollowerPolicy, now: Duration) -> bool {
+    fn evict_slow_followers(&self, now: Duration) {
         // While an append holds the lock, followers cannot fetch either, so that time must not count against them.
-        let Some(mut inner) = self.inner.try_lock() else { return false };
-        let ReplicaRole::Leading(leadership) = &mut inner.role else { return false };
+        let Some(mut inner) = self.inner.try_lock() else { return };
+        let ReplicaRole::Leading(leadership) = &mut inner.role else { return };
 
         leadership.count_lag(&self.isr_eligibility());
-        let is_slow_leader = leadership.is_slow_leader();
-        if policy == SlowFollowerPolicy::Keep {
-            return is_slow_leader;
-        }
-
         for node in leadership.slow_followers() {
             self.shared_state.slow_followers.exclude(node, &self.id, now);
         }
@@ -138,6 +116,5 @@ impl Partition {
         drop(inner);
 
         self.apply_effects(effects);
-        is_slow_leader
     }
 }

@@ -346,6 +346,7 @@ impl World {
         }
 
         self.ask_controller(id);
+        self.complete_reassignment();
         self.settle();
         self.settle_commits();
         self.stop_on_failures();
@@ -393,6 +394,7 @@ impl World {
                 self.pass();
             }
 
+            self.complete_reassignment();
             self.settle();
             self.settle_commits();
             self.stop_on_failures();

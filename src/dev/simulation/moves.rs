@@ -36,6 +36,14 @@ impl World {
         }
     }
 
+    /// Completes a reassignment that removes the leader, once the target replicas are in sync.
+    pub(super) fn complete_reassignment(&mut self) {
+        let records = plan::complete_reassignments(&self.controllers.image);
+        if !records.is_empty() && self.may_change(&records) {
+            self.decide(None, |_| Ok(records));
+        }
+    }
+
     /// Returns a random subset of the brokers, in random order.
     fn some_nodes(&mut self) -> Vec<NodeId> {
         let mut left = NODES.to_vec();

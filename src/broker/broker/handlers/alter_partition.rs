@@ -4,7 +4,7 @@
 //!
 //! Rules
 //!   independent      a rejected partition does not affect the others; all accepted changes are written together
-//!   former leader    if the change completes a reassignment that removes the leader itself: NEW_LEADER_ELECTED
+//!   former leader    if another broker has become the leader before the response is sent: NEW_LEADER_ELECTED
 //!   recovering       after an unclean election, a new ISR request means that the leader has recovered its log
 //!   slow             a broker that has stepped aside joins only an ISR that needs it: INELIGIBLE_REPLICA
 //!   other rules      in `metadata/plan/failover.rs`; the response contains the partition's resulting state
@@ -135,7 +135,6 @@ fn result(image: &MetadataImage, topic_id: Uuid, index: i32, code: ErrorCode, le
         result.isr = partition.isr.clone();
         result.leader_recovery_state = i8::from(partition.is_leader_recovering);
         result.partition_epoch = partition.partition_epoch;
-        // An ISR change can complete a reassignment, which may move leadership away from the sender.
         if code.is_none() && partition.leader != leader {
             result.error_code = ErrorCode::NEW_LEADER_ELECTED;
         }

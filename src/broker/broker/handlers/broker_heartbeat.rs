@@ -9,6 +9,7 @@
 //!   log ends   reported log ends may elect a leader for leaderless partitions (`metadata/plan/recovery.rs`)
 //!   disk full  the broker's partitions move to replicas with free space (`metadata/plan/full_disks.rs`)
 //!   slow       the broker may be asked to hand over its partitions (`slow_brokers/`)
+//!   drains     the response lists the partitions to drain, and the request those that are drained (`handover/`)
 //!   silence    after a silent broker is fenced, the others take turns to tell their clients (`client_refresh/`)
 //!   damage     the broker's damaged replicas give up leadership, and are replaced (`metadata/plan/repair.rs`)
 //!   clocks     the response contains the median of the times that the nodes report (`clock_skew.rs`)
@@ -28,7 +29,7 @@ use crate::slow_brokers::Slowness;
 pub(super) async fn handle(
     active_controller: &ActiveController,
     context: &RequestContext,
-    request: BrokerHeartbeatRequest,
+    mut request: BrokerHeartbeatRequest,
 ) -> ApiHandlerOutcome<BrokerHeartbeatResponse> {
     let refuse = |code| ApiHandlerOutcome::Reply(BrokerHeartbeatResponse { error_code: code, ..Default::default() });
     if !active_controller.metadata.is_active_controller() {
@@ -84,6 +85,7 @@ pub(super) async fn handle(
             active_controller.clock_skew.lock().report(id, request.time_ms, arrived_at);
             active_controller.metadata.has_applied(id, request.current_metadata_offset);
             active_controller.note_heartbeat(id, &context.connection);
+            active_controller.handovers.note_completed(id, request.completed_drains.take());
             active_controller.slow_brokers.note_heartbeat(id, &reported_slowness(&request));
 
             let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
@@ -99,6 +101,8 @@ pub(super) async fn handle(
             let slow_broker_id = handover.map_or(-1, |handover| handover.broker_id);
             let handover_offset = handover.map_or(0, |handover| handover.metadata_offset);
             let response = respond(status, active_controller.cluster_time(), repairs);
+            // Read the drains first, so that the offset includes the handover of any drain that they omit.
+            let drains = active_controller.handovers.requested_drains(id);
             let metadata_offset = active_controller.metadata.published_offset();
             // A nonzero offset tells this broker to make its clients refresh their metadata after another broker's
             // fencing.
@@ -108,6 +112,7 @@ pub(super) async fn handle(
                 slow_broker_id,
                 handover_offset,
                 metadata_offset,
+                drains,
                 ..response
             })
         }

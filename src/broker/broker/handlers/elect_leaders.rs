@@ -5,10 +5,11 @@
 //!
 //! Rules
 //!   all partitions   with a null list, partitions that need no election are omitted, as in Apache Kafka
-//!   independent      a rejected partition does not affect the others; all elections are written together
+//!   independent      a rejected partition does not affect the others
+//!   drains           a running leader is drained first (`handover/`). If that times out, it stays: REQUEST_TIMED_OUT
 //!   other rules      in `metadata/plan/failover.rs`
 
-use strandline_metadata::plan::{self, ElectionType};
+use strandline_metadata::plan::{self, ElectionType, ReportedReplicaLogEnds};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::messages::elect_leaders::{
     ElectLeadersRequest, ElectLeadersResponse, PartitionResult, ReplicaElectionResult,
@@ -39,7 +40,7 @@ pub(super) async fn handle(
     let metadata = &active_controller.metadata;
     let log_ends = active_controller.log_ends.clone();
 
-    let decide = move |image: &MetadataImage| {
+    let plan = move |image: &MetadataImage| {
         let log_ends = log_ends.lock();
         let mut records: Vec<MetadataRecord> = Vec::new();
         let mut results = Vec::new();
@@ -47,12 +48,12 @@ pub(super) async fn handle(
             plan::elect_leader(image, topic, partition, election_type, &log_ends).map(|granted| records.extend(granted))
         };
 
-        match requested {
+        match &requested {
             Some(topics) => {
                 for topic in topics {
                     let elected = topic.partitions.iter().map(|index| result(*index, elect(&topic.topic, *index)));
                     let partition_result = elected.collect();
-                    results.push(ReplicaElectionResult { topic: topic.topic, partition_result });
+                    results.push(ReplicaElectionResult { topic: topic.topic.clone(), partition_result });
                 }
             }
             // A request for all partitions reports only those that needed an election.
@@ -68,14 +69,38 @@ pub(super) async fn handle(
                 }
             }
         }
-        Ok((results, records))
+        (results, records)
     };
 
-    let elected = for_client(metadata.change(decide).await)?;
-    Ok(ApiHandlerOutcome::Reply(match elected {
-        Ok(replica_election_results) => ElectLeadersResponse { replica_election_results, ..Default::default() },
-        Err(refusal) => ElectLeadersResponse { error_code: refusal.code, ..Default::default() },
-    }))
+    let mut outcome = match for_client(active_controller.handovers.hand_over(plan).await)? {
+        Ok(outcome) => outcome,
+        Err(refusal) => {
+            return Ok(ApiHandlerOutcome::Reply(ElectLeadersResponse {
+                error_code: refusal.code,
+                ..Default::default()
+            }));
+        }
+    };
+
+    let mut replica_election_results = std::mem::take(&mut outcome.result);
+    for topic in &mut replica_election_results {
+        for partition in &mut topic.partition_result {
+            if election_type != ElectionType::Preferred || !partition.error_code.is_none() {
+                continue;
+            }
+
+            // The preferred replica may have left the ISR during the drain.
+            let index = partition.partition_id;
+            let error = metadata.read(|image| {
+                let ends = ReportedReplicaLogEnds::default();
+                let retried = plan::elect_leader(image, &topic.topic, index, election_type, &ends).map(drop);
+                let new_error = if not_needed(&retried) { None } else { retried.err() };
+                new_error.or_else(|| outcome.drain_error(image, &topic.topic, index))
+            });
+            *partition = result(index, error.map_or(Ok(()), Err));
+        }
+    }
+    Ok(ApiHandlerOutcome::Reply(ElectLeadersResponse { replica_election_results, ..Default::default() }))
 }
 
 fn not_needed(elected: &Result<(), ApiError>) -> bool {

@@ -12,7 +12,8 @@
 //!   throttled   an out-of-sync follower gets no records from a throttled partition while the leader's quota is
 //!               exceeded (KIP-73), and waits until the quota allows more
 //!   consumers   read up to the high watermark, from the leader or (since version 11) from any replica. With
-//!               replica.selector.class, a consumer that sends its rack is redirected to an in-sync replica there
+//!               replica.selector.class, a consumer that sends its rack is redirected to an in-sync replica there.
+//!               A follower outside the ISR answers NOT_LEADER_OR_FOLLOWER at the end of its log, which may not grow
 //!   long poll   with less than min.bytes and no error, the response waits for max.wait. It does not wait if a size
 //!               limit or a segment boundary cut the read short, because waiting would not add records
 //!   lookups     with the default min.bytes, a FindCoordinator request on the same connection ends the long poll:
@@ -179,6 +180,9 @@ async fn find_readable(
     if replica_id < 0 && !partitions.node.has_lease() {
         reject_stale_reads(context, targets, &mut found, read_committed);
     }
+    if replica_id < 0 {
+        reject_reads_at_lagging_ends(partitions, targets, &mut found, read_committed);
+    }
     found
 }
 
@@ -239,6 +243,28 @@ fn reject_stale_reads(
         if let Ok(partition) = found
             && stale_leader::rejects_fetch(context, partition, target.fetch_offset, read_committed)
         {
+            *found = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+    }
+}
+
+/// Fails the partitions whose consumer has read everything from a follower that is out of sync. A consumer that sends
+/// no leader epoch would otherwise stay on a former leader, which stops replicating if its disk is full.
+fn reject_reads_at_lagging_ends(
+    partitions: &LocalPartitions,
+    targets: &[PartitionFetchTarget],
+    found: &mut [Result<Arc<Partition>, ErrorCode>],
+    read_committed: bool,
+) {
+    for (target, found) in targets.iter().zip(found) {
+        let Some(follower) = found.as_ref().ok().filter(|partition| !partition.is_leader()) else { continue };
+        let end = if read_committed { follower.last_stable_offset() } else { follower.high_watermark() };
+        let topic = TopicRef::Id(follower.topic_id());
+        let is_in_sync = partitions
+            .metadata
+            .read_partition(topic, follower.id().partition, |_, partition| partition.isr.contains(&partitions.node.id));
+
+        if target.fetch_offset >= end && is_in_sync == Some(false) {
             *found = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
     }

@@ -91,6 +91,9 @@ pub(super) async fn handle(
             let lookups = group.iter().map(|requested| answer(partitions, &topic.name, requested, params));
             results.extend(join_all(lookups).await);
         }
+        if results.iter().any(|result| result.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+            stale_leader::refer_unless_leased(context);
+        }
         topics.push(ListOffsetsTopicResponse { name: topic.name, partitions: results });
     }
 

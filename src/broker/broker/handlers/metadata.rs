@@ -21,7 +21,8 @@
 //!                  this broker has just lost its connection to. If all brokers are fenced, stopping or unreachable,
 //!                  all registered brokers are listed. Instead of sending an empty list, which would make librdkafka
 //!                  forget all addresses, the broker closes the connection
-//!   replaced       a broker that may have been replaced names another replica as the leader: `stale_leader.rs`
+//!   replaced       a broker that may have been replaced closes the connection of a client that it has just rejected:
+//!                  `stale_leader.rs`
 //!   stalled disk   this broker cannot learn of new leaders, so the client must use another. A response about known
 //!                  topics omits this broker once it is fenced, and any other request closes the connection
 //!
@@ -38,7 +39,7 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use strandline_common::ids::{NodeId, TopicIdPartition, Uuid};
+use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker::AUTO_CREATE_TOPICS_WAIT;
 use strandline_metadata::MetadataImage;
 use strandline_metadata::image::{BrokerImage, PartitionImage, TopicImage};
@@ -80,6 +81,10 @@ pub(super) async fn handle(
     // With a stalled disk, this broker cannot apply new metadata. Closing makes the client ask another broker.
     if is_disk_hung && !names_known_topics(&partitions.metadata, &request) {
         return ApiHandlerOutcome::Close("the disk is stalled, so this broker's metadata is stale".to_owned());
+    }
+
+    if stale_leader::rejects_metadata(context) {
+        return ApiHandlerOutcome::Close("this broker may have been replaced, so its metadata may be stale".to_owned());
     }
 
     delay_during_failover(partitions, context).await;
@@ -155,12 +160,10 @@ fn names_known_topics(metadata: &ClusterMetadata, request: &MetadataRequest) -> 
 async fn delay_during_failover(partitions: &LocalPartitions, context: &RequestContext) {
     let clock = &partitions.node.socket_clock;
     let has_several_brokers = partitions.metadata.read(|image| image.live_brokers().nth(1).is_some());
-    let is_strandline_client =
-        context.connection.client_software.get().is_some_and(|software| &*software.name == "strandline");
     // A request on a long-lived connection suggests that the client has just lost another broker, which this broker is
     // about to notice too. librdkafka waits a second after a stale response, but Strandline's client retries quickly.
     if has_several_brokers
-        && !is_strandline_client
+        && !context.connection.is_strandline_client()
         && clock.monotonic() >= context.connection.opened_at + LONG_LIVED_CONNECTION_AGE
     {
         clock.sleep(FAILURE_DETECTION_LAG).await;
@@ -310,13 +313,7 @@ fn describe(image: &MetadataImage, topic: &TopicImage, context: &RequestContext)
     };
 
     let describe_partition = |(index, partition): (i32, &PartitionImage)| {
-        // If this broker may have been replaced as the leader, it names another replica instead.
-        let leader = stale_leader::redirect_leader(
-            context,
-            TopicIdPartition { topic_id: topic.id, partition: index },
-            partition,
-        )
-        .unwrap_or(partition.leader);
+        let leader = partition.leader;
         MetadataResponsePartition {
             partition_index: index,
             error_code: leader_error(leader),

@@ -18,7 +18,7 @@ use crate::partitions::LocalPartitions;
 
 pub(super) async fn handle(
     partitions: &LocalPartitions,
-    _context: &RequestContext,
+    context: &RequestContext,
     request: OffsetForLeaderEpochRequest,
 ) -> ApiHandlerOutcome<OffsetForLeaderEpochResponse> {
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -38,6 +38,9 @@ pub(super) async fn handle(
                 Ok(end) => (ErrorCode::NONE, end),
                 Err(code) => (code, (-1, -1)),
             };
+            if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+                stale_leader::refer_unless_leased(context);
+            }
             results.push(EpochEndOffset { error_code: code, partition: requested.partition, leader_epoch, end_offset });
         }
         topics.push(OffsetForLeaderTopicResult { topic: topic.topic, partitions: results });

@@ -26,7 +26,12 @@
 //!   schemas   a topic with schema validation rejects a batch with INVALID_RECORD unless all its schema IDs are
 //!             registered for the topic: `schemas/validation.rs`
 //!   leaders   NOT_LEADER_OR_FOLLOWER if another broker leads, with the leader's id and address since version 10
-//!   replaced  the same error, for any acks, if another broker may have become the leader: `stale_leader.rs`
+//!   replaced  the same error, for any acks, if another broker may have become the leader: `stale_leader.rs`. A batch
+//!             without a producer ID that is already appended keeps waiting instead: `produce/replication.rs`
+//!   handover  a request waits during a drain, and at the start of an outage: `produce/admission.rs`
+
+mod admission;
+mod replication;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,10 +51,11 @@ use strandline_protocol::messages::produce::{
 use strandline_protocol::{ErrorCode, Records, Str};
 use strandline_record::{BatchError, batches};
 use strandline_replica::{
-    LeaderHint, MirroredAppend, Partition, PartitionAppendError, PartitionWaiter, PendingProduceAck, RequiredAcks,
+    LeaderHint, MirroredAppend, Partition, PartitionAppendError, PendingProduceAck, RequiredAcks,
 };
 
-use super::stale_leader::NextLookup;
+use self::admission::DoubtPolicy;
+use self::replication::{UncommittedBatch, wait_for_replicas};
 use super::{ApiHandlerOutcome, RequestContext, stale_leader};
 use crate::coalescing::{
     AppendOutcome, CoalescedAppendAction, CoalescibleProduceRequest, ProduceCoalescer, ProduceSettings,
@@ -59,13 +65,10 @@ use crate::coordinators::txn_verification::{TxnVerificationMode, TxnVerification
 use crate::metadata::{AdvertisedEndpoint, ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 use crate::rejected_batches::{ProducePartitionKey, ProducerSequenceRange, RejectedProduceBatches};
-use crate::request_timer::{RequestTimer, WaitEnd};
 use crate::schemas::{SchemaRegistry, SchemaValidationError};
 
 /// The client id with which Kafka's own tools may write to internal topics.
 const ADMIN_CLIENT_ID: &str = "__admin_client";
-/// How often a request that waits for replicas checks whether this broker may have been replaced.
-const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Errors for batches that were not validated or could not be stored. Their responses omit the log start offset.
 const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
     ErrorCode::NOT_LEADER_OR_FOLLOWER,
@@ -79,28 +82,6 @@ const ERRORS_WITHOUT_LOG_START: [ErrorCode; 6] = [
 /// The verification result for each partition of a transactional request.
 type PartitionTxnVerifications = HashMap<TopicPartition, TxnVerificationResult>;
 
-/// An appended batch that awaits replication, and the position of its result in the response.
-struct PendingProduceResponse {
-    topic_position: usize,
-    partition_position: usize,
-    partition: Arc<Partition>,
-    replication: PendingProduceAck,
-}
-
-impl PendingProduceResponse {
-    fn may_have_new_leader(&self, metadata: &ClusterMetadata) -> bool {
-        let topic = TopicRef::Id(self.partition.topic_id());
-        stale_leader::find_lease_loss(metadata, topic, self.partition.id().partition).is_some()
-    }
-
-    /// Replaces the batch's successful response with an error.
-    fn fail(&self, code: ErrorCode, responses: &mut [TopicProduceResponse]) {
-        let response = &mut responses[self.topic_position].partition_responses[self.partition_position];
-        debug_assert!(response.error_code.is_none(), "only successful appends await replication");
-        *response = error_response(response.index, code, None);
-    }
-}
-
 pub(super) async fn handle(
     partitions: &LocalPartitions,
     context: &RequestContext,
@@ -110,35 +91,20 @@ pub(super) async fn handle(
     let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
     context.count_bytes(PRODUCER_BYTE_RATE, record_bytes(&request));
 
-    let (mut responses, pending) = append_request(partitions, context, request).await;
+    let (mut responses, mut uncommitted) = append_request(partitions, context, request, timeout).await;
 
+    // Check the lease after the appends, because it can expire during a stalled append.
+    uncommitted.retain(|batch| batch.must_wait(&partitions.metadata));
     // The append lock has been released, so later requests can append during this wait.
-    if !pending.is_empty() {
-        wait_for_replicas(&partitions.metadata, context.timer(), pending, timeout, &mut responses).await;
-    }
-    // Without a lease from the controller, this broker may have been replaced as the leader.
-    if !partitions.node.has_lease() {
-        reject_if_replaced(context, acks, &mut responses);
+    if !uncommitted.is_empty() {
+        wait_for_replicas(context, uncommitted, timeout, &mut responses).await;
     }
 
+    let mut codes = responses.iter().flat_map(|topic| &topic.partition_responses).map(|partition| partition.error_code);
+    if codes.any(|code| code == ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+        stale_leader::refer_unless_leased(context);
+    }
     build_outcome(&partitions.metadata, context, acks, responses)
-}
-
-/// Redirects the client for partitions that another broker may now lead. The lease can expire during a stalled append,
-/// so this also withdraws acknowledgements that did not wait for replication.
-fn reject_if_replaced(context: &RequestContext, acks: i16, responses: &mut [TopicProduceResponse]) {
-    // With acks=0, an error closes the connection.
-    let next_lookup = if acks == 0 { NextLookup::OtherConnection } else { NextLookup::SameConnection };
-
-    for topic in responses {
-        let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
-        for response in &mut topic.partition_responses {
-            let is_in_doubt = stale_leader::rejects_write(context, topic_ref, response.index, next_lookup);
-            if is_in_doubt && acks != -1 && response.error_code.is_none() {
-                *response = error_response(response.index, ErrorCode::NOT_LEADER_OR_FOLLOWER, None);
-            }
-        }
-    }
 }
 
 /// Returns the number of bytes that count against the producer's quota.
@@ -147,15 +113,17 @@ fn record_bytes(request: &ProduceRequest) -> usize {
     partition_data.filter_map(|data| data.records.as_ref()).map(|records| records.len()).sum()
 }
 
-/// Appends all batches under the connection's append lock. Returns the responses and the appends to await.
+/// Appends all batches under the connection's append lock. Returns the responses and the uncommitted batches.
 async fn append_request(
     partitions: &LocalPartitions,
     context: &RequestContext,
     request: ProduceRequest,
-) -> (Vec<TopicProduceResponse>, Vec<PendingProduceResponse>) {
+    timeout: Duration,
+) -> (Vec<TopicProduceResponse>, Vec<UncommittedBatch>) {
     // Requests that arrive together form a burst, which shares one write per partition.
     let burst = context.connection.join_burst(|| coalescible_batches(context, &request)).await;
     let mut rejected_batches = context.connection.append_lock.lock().await;
+    let doubt_policy = admission::admit(partitions, context, &request, timeout).await;
 
     // Verify under the lock, so that later requests cannot overtake this one while it waits for the coordinator.
     let verification = match &request.transactional_id {
@@ -170,6 +138,7 @@ async fn append_request(
         partitions,
         context,
         acks: request.acks,
+        doubt_policy,
         request_error,
         txn_verifications: verification.as_ref().and_then(|result| result.as_ref().ok()),
         burst: burst.as_deref(),
@@ -177,20 +146,39 @@ async fn append_request(
     };
 
     let mut responses = Vec::with_capacity(request.topic_data.len());
-    let mut pending = Vec::new();
+    let mut uncommitted = Vec::new();
     for (topic_position, topic) in request.topic_data.into_iter().enumerate() {
         let mut partition_responses = Vec::with_capacity(topic.partition_data.len());
         for (partition_position, data) in topic.partition_data.into_iter().enumerate() {
-            let (response, awaited) = appender.append(&topic.name, topic.topic_id, data).await;
+            let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
+            let sequence = first_batch.and_then(|batch| ProducerSequenceRange::from_batch(&batch));
+            let is_mirrored = data.mirror.is_set;
+
+            let (response, awaited) = appender.append(&topic.name, topic.topic_id, data, sequence).await;
             partition_responses.push(response);
-            if let Some((partition, replication)) = awaited {
-                pending.push(PendingProduceResponse { topic_position, partition_position, partition, replication });
-            }
+            let Some((partition, replication)) = awaited else { continue };
+
+            // If the data directory is in an object store, acks=1 waits like acks=all.
+            let required_acks = match request.acks {
+                _ if is_mirrored => RequiredAcks::All,
+                0 => continue,
+                1 if !partition.is_in_bucket() => RequiredAcks::Leader,
+                _ => RequiredAcks::All,
+            };
+            uncommitted.push(UncommittedBatch {
+                topic_position,
+                partition_position,
+                partition,
+                replication,
+                required_acks,
+                // A mirror names the offset at which it appends, so it never duplicates a batch.
+                is_repeatable: sequence.is_some() || is_mirrored,
+            });
         }
         responses.push(TopicProduceResponse { name: topic.name, topic_id: topic.topic_id, partition_responses });
     }
 
-    (responses, pending)
+    (responses, uncommitted)
 }
 
 /// The state shared by the appends of one request.
@@ -198,6 +186,7 @@ struct ProduceRequestAppender<'a> {
     partitions: &'a LocalPartitions,
     context: &'a RequestContext,
     acks: i16,
+    doubt_policy: DoubtPolicy,
     /// An error that rejects every batch in the request.
     request_error: Option<ErrorCode>,
     txn_verifications: Option<&'a PartitionTxnVerifications>,
@@ -207,17 +196,23 @@ struct ProduceRequestAppender<'a> {
 
 impl ProduceRequestAppender<'_> {
     /// Appends or rejects one partition's batch, and records the result for the batch's successors.
-    async fn append(&mut self, topic_name: &Str, topic_id: Uuid, data: PartitionProduceData) -> AppendOutcome {
+    async fn append(
+        &mut self,
+        topic_name: &Str,
+        topic_id: Uuid,
+        data: PartitionProduceData,
+        sequence: Option<ProducerSequenceRange>,
+    ) -> AppendOutcome {
         let topic = resolve_topic(self.context, topic_name, topic_id);
         let requested = ProducePartitionKey { topic_name: topic_name.clone(), topic_id, index: data.index };
-        let first_batch = data.records.as_ref().and_then(|records| batches(records).next()?.ok());
-        let sequence = first_batch.and_then(|batch| ProducerSequenceRange::from_batch(&batch));
         self.context.connection.usage.note_batch(sequence.is_some());
 
         let (response, awaited) = if let Some(appended) = self.append_in_burst(topic, &requested).await {
             appended
         } else if let Some(code) = self.take_error(&requested, sequence) {
             (error_response(data.index, code, None), None)
+        } else if self.doubt_policy.rejects(self.partitions, topic, data.index) {
+            (error_response(data.index, ErrorCode::NOT_LEADER_OR_FOLLOWER, None), None)
         } else {
             append_single(self.partitions, self.context, topic, self.txn_verifications, self.acks, data).await
         };
@@ -235,6 +230,11 @@ impl ProduceRequestAppender<'_> {
 
         let step = burst.lock().next_step(requested);
         match step {
+            CoalescedAppendAction::AppendCoalesced(_)
+                if self.doubt_policy.rejects(self.partitions, topic, requested.index) =>
+            {
+                None
+            }
             CoalescedAppendAction::AlreadyAppended(appended) => Some(appended),
             // After a rejection, each batch must be checked for an inherited error.
             CoalescedAppendAction::AppendCoalesced(batches) if !self.rejected_batches.contains(requested) => {
@@ -337,9 +337,12 @@ async fn verify_transaction(
 
             let raises_epoch = mode == TxnVerificationMode::Added;
             let first = FirstTxnBatch { producer_id, epoch, sequence: batch.base_sequence(), raises_epoch };
-            if let Ok(partition) =
-                find_partition(partitions, resolve_topic(context, &topic.name, topic.topic_id), data.index).await
-            {
+            let topic_ref = resolve_topic(context, &topic.name, topic.topic_id);
+            // Fail the whole request. If the lease were renewed before the append, the batch would be unverified.
+            if DoubtPolicy::Reject.rejects(partitions, topic_ref, data.index) {
+                return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+            }
+            if let Ok(partition) = find_partition(partitions, topic_ref, data.index).await {
                 first_batches.push((partition, first));
             }
         }
@@ -353,9 +356,6 @@ async fn find_partition(
     topic: TopicRef<'_>,
     index: i32,
 ) -> Result<Arc<Partition>, ErrorCode> {
-    if stale_leader::find_lease_loss_for_write(&partitions.metadata, topic, index).is_some() {
-        return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    }
     match topic {
         TopicRef::Id(id) => partitions.find_by_id(id, index).await,
         TopicRef::Name(name) => partitions.find(name, index).await,
@@ -364,64 +364,6 @@ async fn find_partition(
 
 fn resolve_topic<'a>(context: &RequestContext, name: &'a Str, id: Uuid) -> TopicRef<'a> {
     if context.version >= 13 { TopicRef::Id(id) } else { TopicRef::Name(name) }
-}
-
-/// Waits until all in-sync replicas have the appended batches. Failures are written into the responses.
-async fn wait_for_replicas(
-    metadata: &ClusterMetadata,
-    mut timer: RequestTimer<'_>,
-    pending: Vec<PendingProduceResponse>,
-    timeout: Duration,
-    responses: &mut [TopicProduceResponse],
-) {
-    let mut remaining = pending.into_iter();
-    let mut interruption = ErrorCode::NONE;
-    let waiter = PartitionWaiter::new();
-    let clock = &metadata.node.socket_clock;
-    let began_at = clock.monotonic();
-    let deadline = began_at + timeout;
-    let mut next_check_at = deadline.min(began_at + LEASE_CHECK_INTERVAL);
-
-    // Waiting sequentially adds no latency, because the response needs every result.
-    for pending in remaining.by_ref() {
-        let result = loop {
-            pending.partition.wait_for_replication(&waiter, pending.replication);
-            if let Some(result) = pending.partition.replication_result(pending.replication) {
-                break result;
-            }
-            let wait_end = tokio::select! {
-                biased;
-                () = waiter.woken() => continue,
-                wait_end = timer.wait_until(next_check_at) => wait_end,
-            };
-
-            let now = clock.monotonic();
-            next_check_at = deadline.min(now + LEASE_CHECK_INTERVAL);
-            if wait_end == WaitEnd::Shutdown || pending.may_have_new_leader(metadata) {
-                // The next leader knows whether the batch was committed.
-                interruption = ErrorCode::NOT_LEADER_OR_FOLLOWER;
-            } else if now >= deadline {
-                interruption = ErrorCode::REQUEST_TIMED_OUT;
-            }
-            if !interruption.is_none() {
-                break Err(interruption);
-            }
-        };
-
-        if let Err(code) = result {
-            pending.fail(code, responses);
-        }
-        if !interruption.is_none() {
-            break;
-        }
-    }
-
-    // After a timeout or shutdown, batches that are already replicated still succeed.
-    for pending in remaining {
-        if let Err(code) = pending.partition.replication_result(pending.replication).unwrap_or(Err(interruption)) {
-            pending.fail(code, responses);
-        }
-    }
 }
 
 /// Adds the leaders of partitions that other brokers lead, and returns the addresses of those brokers.
@@ -496,7 +438,7 @@ async fn append_single(
     let now = partitions.node.clock.now();
     let options = AppendOptions { origin: AppendOrigin::Client, guard, transaction_version: 0 };
     match partition.append_as_leader(batch, options, now, RequiredAcks::from_request(acks)) {
-        Ok(appended) => success_response(partition, acks, appended),
+        Ok(appended) => success_response(partition, appended),
         Err(error) => (append_error_response(&partition, &error), None),
     }
 }
@@ -550,9 +492,7 @@ async fn append_coalesced(
 
     let appended: Vec<AppendOutcome> =
         match partition.append_coalesced(batches, partitions.node.clock.now(), RequiredAcks::from_request(acks)) {
-            Ok(results) => {
-                results.into_iter().map(|appended| success_response(partition.clone(), acks, appended)).collect()
-            }
+            Ok(results) => results.into_iter().map(|appended| success_response(partition.clone(), appended)).collect(),
             Err(error) => batches.iter().map(|_| (append_error_response(&partition, &error), None)).collect(),
         };
     if let Some(traffic) = partition.traffic() {
@@ -563,7 +503,6 @@ async fn append_coalesced(
 
 fn success_response(
     partition: Arc<Partition>,
-    acks: i16,
     (appended, replication): (AppendInfo, Option<PendingProduceAck>),
 ) -> AppendOutcome {
     let response = PartitionProduceResponse {
@@ -573,10 +512,7 @@ fn success_response(
         log_start_offset: appended.log_start_offset,
         ..Default::default()
     };
-
-    // If the data directory is in an object store, acks=1 waits like acks=all (-1).
-    let must_wait = |_: &PendingProduceAck| acks == -1 || acks == 1 && partition.is_in_bucket();
-    (response, replication.filter(must_wait).map(|replication| (partition, replication)))
+    (response, replication.map(|replication| (partition, replication)))
 }
 
 fn append_error_response(partition: &Partition, error: &PartitionAppendError) -> PartitionProduceResponse {

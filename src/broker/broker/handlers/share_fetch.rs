@@ -94,7 +94,7 @@ pub(super) async fn handle(
     // Acquiring records changes the share state, so this is rejected like a write if this broker may have been
     // replaced.
     let is_stale = |TopicIdPartition { topic_id: topic, partition: index }: &TopicIdPartition| {
-        stale_leader::rejects_write(context, TopicRef::Id(*topic), *index, stale_leader::NextLookup::SameConnection)
+        stale_leader::rejects_write(context, TopicRef::Id(*topic), *index)
     };
     let (stale, allowed): (Vec<_>, Vec<_>) = allowed.into_iter().partition(is_stale);
     if allowed.is_empty() && !stale.is_empty() {

@@ -102,6 +102,11 @@ impl LeaderLease {
         self.is_unexpired(now) && !self.is_handing_over.load(Ordering::Acquire)
     }
 
+    /// Returns whether this broker is fenced or handing over its partitions, and not just out of contact.
+    pub(crate) fn is_withdrawn(&self) -> bool {
+        self.expires_at_ms.load(Ordering::Acquire) == REVOKED || self.is_handing_over.load(Ordering::Acquire)
+    }
+
     pub(crate) fn is_unexpired(&self, now: Duration) -> bool {
         now < Duration::from_millis(self.expires_at_ms.load(Ordering::Acquire))
     }

@@ -1,9 +1,8 @@
 //! Tracks the clients that an isolated broker is redirecting to other replicas.
 //!
-//! After NOT_LEADER_OR_FOLLOWER, a client with a single connection refreshes its metadata from the same broker, which
-//! knows of no newer leader. The broker therefore refers the client to a possible successor, by naming it as the
-//! partition's leader. The successor either is the leader or knows the leader. Referrals expire, so that the client can
-//! return if this broker is the last survivor.
+//! After NOT_COORDINATOR, a client may ask the same broker for its coordinator. The broker then names a possible
+//! successor, which either is the coordinator or knows it. Referrals expire, so that the client can return if this
+//! broker is the last survivor. A consumer's referral only times the delay before its fetches are rejected.
 //!
 //! Callers pass in the monotonic time.
 
@@ -13,12 +12,12 @@ use std::time::Duration;
 
 use strandline_common::ids::{NodeId, TopicIdPartition};
 
-/// How long a referral lasts. Clients refresh their metadata within about a second of a rejection.
+/// How long a referral lasts. Clients repeat their lookup within about a second of a rejection.
 const LIFETIME: Duration = Duration::from_secs(4);
 /// How long an expired referral is retained, so that the next referral names a different successor.
 const RETENTION: Duration = Duration::from_secs(60);
 
-/// Identifies a rejected client in its next metadata lookup.
+/// Identifies a rejected client in its next request.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) enum RedirectedClientKey {
     Connection(u64),
@@ -38,6 +37,8 @@ struct LeaderRedirect {
 pub(crate) struct LeaderRedirects {
     redirects: HashMap<(RedirectedClientKey, TopicIdPartition), LeaderRedirect>,
     next_purge: Duration,
+    /// Whether a rejection was logged since the lease was last valid.
+    pub(crate) is_logged: bool,
 }
 
 impl LeaderRedirects {
@@ -77,9 +78,5 @@ impl LeaderRedirects {
             return None;
         }
         successors.get(referral.attempt.checked_rem(successors.len())?).copied()
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.redirects.is_empty()
     }
 }

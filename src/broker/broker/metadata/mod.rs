@@ -13,8 +13,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use strandline_common::ids::{NodeId, Offset, Uuid};
+use strandline_common::ids::{NodeId, Offset, TopicIdPartition, Uuid};
 use strandline_controller::Controller;
+use strandline_metadata::image::PartitionImage;
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::LeaderHint;
@@ -230,15 +231,28 @@ impl ClusterMetadata {
         self.read(|image| image.partition(topic, index).is_some())
     }
 
+    /// Calls `reader` with a partition's ID and current state. Returns `None` if the partition does not exist.
+    pub(super) fn read_partition<R>(
+        &self,
+        topic: TopicRef<'_>,
+        index: i32,
+        reader: impl FnOnce(TopicIdPartition, &PartitionImage) -> R,
+    ) -> Option<R> {
+        self.read(|image| {
+            let topic = match topic {
+                TopicRef::Id(id) => image.topic_by_id(id)?,
+                TopicRef::Name(name) => image.topic(name)?,
+            };
+            let partition = topic.partitions.get(usize::try_from(index).ok()?)?;
+            Some(reader(TopicIdPartition { topic_id: topic.id, partition: index }, partition))
+        })
+    }
+
     /// Returns the leader of a partition according to the metadata.
     pub(super) fn leader_of(&self, topic: TopicRef<'_>, index: i32) -> LeaderHint {
-        let found = self.read(|image| {
-            let topic = match topic {
-                TopicRef::Id(id) => image.topic_by_id(id),
-                TopicRef::Name(name) => image.topic(name),
-            };
-            let partition = topic?.partitions.get(usize::try_from(index).ok()?)?;
-            Some(LeaderHint { leader_id: partition.leader, leader_epoch: partition.leader_epoch })
+        let found = self.read_partition(topic, index, |_, partition| LeaderHint {
+            leader_id: partition.leader,
+            leader_epoch: partition.leader_epoch,
         });
 
         // Without a lease, this broker redirects clients elsewhere. A hint that named it would keep them here.

@@ -8,6 +8,9 @@
 //! A connection with a response outstanding for [`RESPONSE_TIMEOUT`] gets no further requests, and the broker's own
 //! requests are retried on a new connection. A short session cannot wait that long, so an overdue heartbeat is also
 //! sent on a new connection while the first attempt continues.
+//!
+//! Clients' requests are forwarded on a separate connection. Responses arrive in request order, and an election waits
+//! for this broker's heartbeats, so it must not delay their responses.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -47,6 +50,7 @@ pub(crate) struct ControllerChannel {
     /// Handles the requests when this node is the active controller.
     local: Box<dyn LocalController>,
     connection: ControllerConnection,
+    forwarding_connection: ControllerConnection,
     /// The topics that a Metadata request has just auto-created, each with the time until which Metadata responses hide
     /// it.
     pub(crate) hidden_topics: Mutex<HashMap<Str, Duration>>,
@@ -154,7 +158,10 @@ impl ControllerChannel {
         metadata: Arc<ClusterMetadata>,
         connection: ControllerConnection,
     ) -> ControllerChannel {
-        ControllerChannel { node, metadata, local: Box::new(local), connection, hidden_topics: Mutex::default() }
+        let forwarding_connection =
+            ControllerConnection::new(connection.dialer.clone(), connection.fallback_controllers.clone());
+        let local = Box::new(local);
+        ControllerChannel { node, metadata, local, connection, forwarding_connection, hidden_topics: Mutex::default() }
     }
 
     /// Sends a request to the current active controller, without retrying.
@@ -193,8 +200,9 @@ impl ControllerChannel {
         let is_first_registration = R::KEY == ApiKey::BrokerRegistration && self.node.epoch() < 0;
         let expected_id = if is_first_registration { None } else { leader.known_id() };
 
+        let route = if R::KEY == ApiKey::Envelope { &self.forwarding_connection } else { &self.connection };
         let sending = async {
-            let connection = self.connection.connection_to(&leader, expected_id, self.options(), max_delay).await?;
+            let connection = route.connection_to(&leader, expected_id, self.options(), max_delay).await?;
             Ok(connection.call_at(request, connection.version(R::KEY)?, timeout).await?)
         };
         tokio::select! {

@@ -1,7 +1,7 @@
 //! Moves partitions away from the broker that steps aside. Only the active controller uses it.
 //!
-//! The change is committed in its own task, because heartbeats must not wait for a disk that may be the slow one. For
-//! the same reason, a slow active controller first resigns, and then reports to its successor like any other broker.
+//! A slow active controller first resigns, because the change must not wait for its disk. It then reports to its
+//! successor like any other broker.
 
 use std::sync::Arc;
 
@@ -14,10 +14,8 @@ use strandline_replica::Probation;
 
 use super::Slowness;
 use super::tracker::SlowBrokerTracker;
+use crate::handover::Handovers;
 use crate::metadata::ClusterMetadata;
-
-/// The handover offset while the change is being committed.
-const UNCOMMITTED: Offset = Offset::MAX;
 
 /// A slow broker's handover of its partitions.
 #[derive(Debug, Clone, Copy)]
@@ -32,6 +30,7 @@ pub(crate) struct Handover {
 #[derive(Debug)]
 pub(crate) struct SlowBrokerHandover {
     metadata: Arc<ClusterMetadata>,
+    handovers: Arc<Handovers>,
     /// Lock this after the metadata image, never before it.
     state: Mutex<HandoverState>,
 }
@@ -43,14 +42,15 @@ struct HandoverState {
     tracker: SlowBrokerTracker,
     /// The metadata offset that includes the last handover.
     offset: Offset,
+    is_in_progress: bool,
     /// Limits how often this node resigns, in case it is reelected.
     resignation_probation: Probation,
     is_resigning: bool,
 }
 
 impl SlowBrokerHandover {
-    pub(crate) fn new(metadata: Arc<ClusterMetadata>) -> Arc<SlowBrokerHandover> {
-        Arc::new(SlowBrokerHandover { metadata, state: Mutex::default() })
+    pub(crate) fn new(metadata: Arc<ClusterMetadata>, handovers: Arc<Handovers>) -> Arc<SlowBrokerHandover> {
+        Arc::new(SlowBrokerHandover { metadata, handovers, state: Mutex::default() })
     }
 
     /// Locks the state. After an election, it first discards what this node learned in an earlier term.
@@ -81,18 +81,24 @@ impl SlowBrokerHandover {
             return;
         }
 
-        // This blocks further handovers until the change is committed. The commit runs in its own task, because
-        // heartbeats must not wait for a disk that may be the slow one.
-        self.state().offset = UNCOMMITTED;
-        let handover = self.clone();
+        self.state().is_in_progress = true;
+        let handing_over = self.handovers.hand_over(move |image| ((), plan(image)));
+        let slow_brokers = self.clone();
         self.metadata.node.shutdown.spawn(async move {
-            let metadata = &handover.metadata;
-            if let Err(refusal) = metadata.change(move |image| Ok(((), plan(image)))).await {
+            if let Err(refusal) = handing_over.await {
                 // The next heartbeat tries again.
                 tracing::debug!(broker = id, %refusal, "could not move partitions away from a slow broker");
             }
-            handover.state().offset = metadata.published_offset();
+
+            let mut state = slow_brokers.state();
+            state.offset = slow_brokers.metadata.published_offset();
+            state.is_in_progress = false;
         });
+    }
+
+    /// Ends the probation of the broker that has stepped aside, and forgets all relapses.
+    pub(crate) fn end_probation(&self) {
+        self.state().tracker.end_probation();
     }
 
     /// Rejects an ISR change that would undo a handover.
@@ -115,7 +121,7 @@ impl SlowBrokerHandover {
         state.tracker.report(id, slowness, &live, now);
         let cause = slowness.cause.as_deref()?;
         let is_handover_pending =
-            state.offset == UNCOMMITTED || state.is_resigning && state.resignation_probation.is_active(now);
+            state.is_in_progress || state.is_resigning && state.resignation_probation.is_active(now);
         if is_handover_pending
             || !state.tracker.may_hand_over(id, &live)
             || !node.values().get(key::SLOW_BROKER_DETECTION_ENABLE)

@@ -16,6 +16,8 @@ mod tracker;
 
 use strandline_protocol::Str;
 
+use crate::Broker;
+
 /// What a broker reports about its own speed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Slowness {
@@ -25,4 +27,12 @@ pub(crate) struct Slowness {
     pub(crate) has_stuck_write: bool,
     /// Whether the disk is near its limit.
     pub(crate) is_disk_busy: bool,
+}
+
+impl Broker {
+    /// Ends the probations that this node has imposed on slow brokers. Call it after removing an injected fault.
+    pub fn end_probations(&self) {
+        self.partitions.replicas.end_probations();
+        self.active_controller.slow_brokers.end_probation();
+    }
 }

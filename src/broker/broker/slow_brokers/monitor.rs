@@ -1,11 +1,13 @@
-//! Periodically checks whether this broker or one of its followers is slow.
+//! Periodically checks whether this broker's disk or one of its followers is slow.
+//!
+//! A leader whose followers all lag is not slow: a bulk load that saturates a healthy network looks the same.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_config::broker as key;
 use strandline_protocol::Str;
-use strandline_replica::{SLOWNESS_CHECK_INTERVAL, SlowFollowerPolicy};
+use strandline_replica::SLOWNESS_CHECK_INTERVAL;
 
 use super::Slowness;
 use crate::lifecycle::BrokerLifecycle;
@@ -26,11 +28,13 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
     }
     // If the operator has set `replica.lag.time.max.ms`, that setting alone decides when a follower leaves the ISR.
     let has_explicit_lag = values.is_set(key::REPLICA_LAG_TIME_MAX_MS);
-    let policy = if has_explicit_lag { SlowFollowerPolicy::Keep } else { SlowFollowerPolicy::Evict };
 
     let mut stalled_checks = 0u32;
     while next_check(&partitions).await.is_some() {
-        let lagging_partition = replicas.check_followers(policy, node.socket_clock.monotonic());
+        if !has_explicit_lag {
+            replicas.evict_slow_followers(node.socket_clock.monotonic());
+        }
+
         // A write counts as stuck only after several consecutive checks have seen one pending.
         let pending_for = replicas.longest_pending_write();
         stalled_checks = if pending_for >= SLOWNESS_CHECK_INTERVAL { stalled_checks.saturating_add(1) } else { 0 };
@@ -41,7 +45,7 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
         } else if replicas.slow_write_time().is_some() {
             Some(Str::from_static("its disk writes are repeatedly slow"))
         } else {
-            lagging_partition.map(|partition| Str::from(format!("all followers of {partition} have lagged for 2 s")))
+            None
         };
 
         let is_slow = cause.is_some();

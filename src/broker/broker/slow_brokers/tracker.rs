@@ -75,6 +75,10 @@ impl SlowBrokerTracker {
         self.probation.begin(now)
     }
 
+    pub(super) fn end_probation(&mut self) {
+        self.probation = Probation::default();
+    }
+
     pub(super) fn stepped_aside(&self) -> Option<NodeId> {
         self.stepped_aside
     }

@@ -5,21 +5,17 @@
 //! periodically moves leadership to preferred leaders that are in sync and available. It limits the number of
 //! partitions per round, because clients must discover each new leader.
 
-use super::failover::{change_partitions, first_ready};
-use crate::image::{MetadataImage, PartitionImage};
+use super::failover::partition_indexes;
+use super::handover::hand_over;
+use crate::image::MetadataImage;
 use crate::records::MetadataRecord;
 
 /// Returns the records that move leadership to the preferred replica, for up to `max_partitions` partitions.
 pub fn prefer_leaders(image: &MetadataImage, max_partitions: usize) -> Vec<MetadataRecord> {
-    let preferred = |partition: &PartitionImage| {
-        let first = partition.replicas.first().filter(|first| **first != partition.leader)?;
-        first_ready(image, &[*first], &partition.isr)
-    };
-    let is_affected = |partition: &PartitionImage| preferred(partition).is_some();
-    let change = change_partitions(image, is_affected, |record, partition| {
-        if let Some(leader) = preferred(partition) {
-            record.leader = leader;
-        }
+    let changes = image.topics().flat_map(partition_indexes).filter_map(|(topic, index)| {
+        let partition = &topic.partitions[index];
+        let preferred = *partition.replicas.first().filter(|first| **first != partition.leader)?;
+        hand_over(image, topic, index, &[preferred], &[])
     });
-    change.take(max_partitions).collect()
+    changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
 }

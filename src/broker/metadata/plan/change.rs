@@ -4,7 +4,8 @@
 //!
 //! ```text
 //! reassignment     Completes when the added replicas are in sync (all remaining replicas, if the replica set
-//!                  shrinks). The removed replicas then leave both the replica set and the ISR.
+//!                  shrinks). The removed replicas then leave both the replica set and the ISR. Unlike in Kafka,
+//!                  a running leader is removed only by a handover, which drains it first (`handover`).
 //! eligible (ELR)   KIP-966: while the ISR is below min.insync.replicas, the high watermark does not advance. A
 //!                  replica that leaves the ISR in that state has every acknowledged record, so it may lead if the
 //!                  ISR becomes empty. An unclean shutdown ends its eligibility, because it may have lost records.
@@ -73,6 +74,8 @@ pub(super) struct PartitionChangeBuilder<'a> {
     pub(super) adding: Vec<NodeId>,
     /// The replicas that a reassignment removes.
     pub(super) removing: Vec<NodeId>,
+    /// The in-sync replica that takes over in a planned handover.
+    pub(super) successor: Option<NodeId>,
     /// A broker to treat as unavailable, although the image still shows it as active.
     pub(super) departing_broker: Option<NodeId>,
     /// A broker to treat as available, although the image still shows it as fenced.
@@ -106,6 +109,7 @@ impl<'a> PartitionChangeBuilder<'a> {
             isr: previous.isr.clone(),
             adding: previous.adding.clone(),
             removing: previous.removing.clone(),
+            successor: None,
             departing_broker: None,
             returning_broker: None,
             may_have_lost_records: false,
@@ -203,6 +207,11 @@ impl<'a> PartitionChangeBuilder<'a> {
             return;
         }
 
+        let leader = self.successor.unwrap_or(self.previous.leader);
+        if self.removing.contains(&leader) && self.isr.contains(&leader) && self.is_available(leader) {
+            return;
+        }
+
         let staying = |nodes: &[NodeId]| -> Vec<NodeId> {
             nodes.iter().copied().filter(|node| !self.removing.contains(node)).collect()
         };
@@ -240,19 +249,18 @@ impl<'a> PartitionChangeBuilder<'a> {
         self.eligible = eligible;
     }
 
-    /// Chooses the leader. Prefers the current leader, then any other replica that has all committed records. Falls
-    /// back to a replica that may lack records only if that is allowed.
+    fn is_available(&self, node: NodeId) -> bool {
+        let is_active = self.image.broker(node).is_some_and(BrokerImage::is_active);
+        Some(node) != self.departing_broker && (Some(node) == self.returning_broker || is_active)
+    }
+
+    /// Chooses the leader. Prefers the planned successor, the current leader, and then any other replica that has all
+    /// committed records. Falls back to a replica that may lack records only if that is allowed.
     fn elect(&self, elr_enabled: bool) -> ElectionResult {
-        let is_available = |node: &NodeId| {
-            let is_active = || self.image.broker(*node).is_some_and(BrokerImage::is_active);
-            Some(*node) != self.departing_broker && (Some(*node) == self.returning_broker || is_active())
-        };
         let has_all_records =
             |node: &NodeId| self.isr.contains(node) || self.isr.is_empty() && self.eligible.contains(node);
-        let can_lead = |node: &&NodeId| has_all_records(node) && is_available(node);
-        if let Some(leader) =
-            [self.previous.leader].iter().find(can_lead).or_else(|| self.replicas.iter().find(can_lead))
-        {
+        let mut clean_candidates = self.successor.iter().chain([&self.previous.leader]).chain(&self.replicas);
+        if let Some(leader) = clean_candidates.find(|node| has_all_records(node) && self.is_available(**node)) {
             return ElectionResult { leader: *leader, may_lack_records: false };
         }
 
@@ -264,7 +272,7 @@ impl<'a> PartitionChangeBuilder<'a> {
         let any_replica: &[NodeId] = if may_elect_any { &self.replicas } else { &[] };
 
         let mut candidates = self.longest_log_replica.iter().chain(last_leaders).chain(any_replica);
-        match candidates.find(|node| self.replicas.contains(node) && is_available(node)) {
+        match candidates.find(|node| self.replicas.contains(node) && self.is_available(**node)) {
             Some(leader) => ElectionResult { leader: *leader, may_lack_records: true },
             None => ElectionResult { leader: NO_LEADER, may_lack_records: false },
         }

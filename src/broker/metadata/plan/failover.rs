@@ -9,6 +9,7 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Uuid};
 use strandline_protocol::ErrorCode;
 
 use super::change::PartitionChangeBuilder;
+use super::handover::hand_over;
 use super::{ApiError, MetadataRecordsResult, ReportedReplicaLogEnds};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
@@ -124,7 +125,7 @@ pub fn elect_unclean(
     changes.take(max_partitions).map(MetadataRecord::PartitionChange).collect()
 }
 
-/// Applies the ISR requested by a partition's leader, which may also complete a pending reassignment.
+/// Applies the ISR requested by a partition's leader, which may also complete a reassignment that keeps the leader.
 ///
 /// # Errors
 /// As in Kafka's controller: STALE_BROKER_EPOCH, UNKNOWN_TOPIC_ID, UNKNOWN_TOPIC_OR_PARTITION, NOT_CONTROLLER if the
@@ -258,13 +259,10 @@ pub fn elect_leader(
     }
 
     let record = match election_type {
-        ElectionType::Preferred => {
-            let leader = first_ready(image, &[preferred], &partition.isr).ok_or_else(|| {
-                let message = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
-                ApiError::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, message)
-            })?;
-            PartitionChangeRecord { leader, ..change_of(topic, index) }
-        }
+        ElectionType::Preferred => hand_over(image, topic, index, &[preferred], &[]).ok_or_else(|| {
+            let message = format!("{name}: the preferred leader {preferred} is fenced, full or not in sync");
+            ApiError::new(ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE, message)
+        })?,
         ElectionType::Unclean => {
             // Records held only by the other replicas are lost.
             let changed = PartitionChangeBuilder::new(image, topic, index).and_then(|mut change| {
@@ -321,7 +319,7 @@ pub(super) fn change_partitions(
 }
 
 /// Pairs a topic with the index of each of its partitions.
-fn partition_indexes(topic: &TopicImage) -> impl Iterator<Item = (&TopicImage, usize)> {
+pub(super) fn partition_indexes(topic: &TopicImage) -> impl Iterator<Item = (&TopicImage, usize)> {
     (0..topic.partitions.len()).map(move |index| (topic, index))
 }
 

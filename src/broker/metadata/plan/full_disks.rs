@@ -9,8 +9,9 @@
 
 use strandline_common::ids::NodeId;
 
-use super::change::{PartitionChangeBuilder, min_in_sync};
-use super::failover::{change_of, first_ready};
+use super::change::min_in_sync;
+use super::failover::partition_indexes;
+use super::handover::hand_over;
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 use crate::topic_name::is_internal;
@@ -41,46 +42,41 @@ fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -
     Some(DiskFullReplicas { full_brokers, has_enough: healthy_count >= needed })
 }
 
-/// Returns the records for a broker's disk-full report. The first call updates the broker's state, and the next one
-/// moves its partitions. A cluster's only broker is never marked full, because no other broker can take over.
-pub fn report_disk_state(image: &MetadataImage, id: NodeId, is_full: bool) -> Vec<MetadataRecord> {
-    let Some(broker) = image.broker(id) else { return Vec::new() };
+/// Returns the record that adds a broker's disk state to its registration, if the state has changed. A cluster's only
+/// broker is never marked full, because no other broker can take over.
+pub fn report_disk_state(image: &MetadataImage, id: NodeId, is_full: bool) -> Option<MetadataRecord> {
     let is_full = is_full && image.brokers().nth(1).is_some();
-    if broker.is_full != is_full {
-        return vec![MetadataRecord::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
-            broker_id: id,
-            broker_epoch: broker.epoch,
-            is_full: if is_full { 1 } else { -1 },
-            ..Default::default()
-        })];
-    }
+    let broker = image.broker(id).filter(|broker| broker.is_full != is_full)?;
+    Some(MetadataRecord::BrokerRegistrationChange(BrokerRegistrationChangeRecord {
+        broker_id: id,
+        broker_epoch: broker.epoch,
+        is_full: if is_full { 1 } else { -1 },
+        ..Default::default()
+    }))
+}
 
-    if !is_full {
+/// Returns the records that move partitions away from a broker, if its disk is full.
+pub fn leave_full_disk(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
+    if !image.broker(id).is_some_and(|broker| broker.is_full) {
         return Vec::new();
     }
 
-    let topics = image.topics();
-    let partitions = topics.flat_map(|topic| (0..topic.partitions.len()).map(move |index| (topic, index)));
+    let partitions = image.topics().flat_map(partition_indexes);
     let in_sync = partitions.filter(|(topic, index)| topic.partitions[*index].isr.contains(&id));
-    in_sync.filter_map(|(topic, index)| hand_over(image, topic, index)).map(MetadataRecord::PartitionChange).collect()
+    let changes = in_sync.filter_map(|(topic, index)| leave_partition(image, topic, index));
+    changes.map(MetadataRecord::PartitionChange).collect()
 }
 
 /// Removes brokers with full disks from the ISR if enough other replicas remain. Otherwise, only moves the leadership
 /// away from a full broker.
-fn hand_over(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
+fn leave_partition(image: &MetadataImage, topic: &TopicImage, index: usize) -> Option<PartitionChangeRecord> {
     let partition = &topic.partitions[index];
     let DiskFullReplicas { full_brokers, has_enough } = shortage_of(image, &topic.name, partition)?;
-    if has_enough {
-        let mut change = PartitionChangeBuilder::new(image, topic, index)?;
-        change.isr.retain(|id| !full_brokers.contains(id));
-        return change.finish();
-    }
 
-    if !full_brokers.contains(&partition.leader) {
-        return None;
-    }
-    let leader = first_ready(image, &partition.replicas, &partition.isr)?;
-    Some(PartitionChangeRecord { leader, ..change_of(topic, index) })
+    let leaving_isr = if has_enough { full_brokers } else { Vec::new() };
+    // The current leader comes first, so that it stays if its disk has space.
+    let candidates = [&[partition.leader], &partition.replicas[..]].concat();
+    hand_over(image, topic, index, &candidates, &leaving_isr)
 }
 
 #[cfg(test)]
@@ -89,13 +85,12 @@ mod tests {
     use crate::ResourceType;
     use crate::plan::failover::tests::{apply, cluster};
 
-    /// Sends two heartbeats with this disk state, and returns the resulting leader and ISR.
+    /// Reports this disk state, and returns the resulting leader and ISR.
     fn report(image: &mut MetadataImage, id: NodeId, is_full: bool) -> (NodeId, Vec<NodeId>) {
-        for _ in 0..2 {
-            let records = report_disk_state(image, id, is_full);
-            apply(image, records);
-        }
-        assert!(report_disk_state(image, id, is_full).is_empty());
+        apply(image, report_disk_state(image, id, is_full));
+        apply(image, leave_full_disk(image, id));
+        assert!(report_disk_state(image, id, is_full).is_none());
+        assert!(leave_full_disk(image, id).is_empty());
         let partition = image.partition("t", 0).unwrap();
         (partition.leader, partition.isr.clone())
     }

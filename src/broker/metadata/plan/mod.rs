@@ -12,6 +12,7 @@ mod delegation_tokens;
 mod failover;
 mod features;
 mod full_disks;
+mod handover;
 mod heartbeat;
 mod placement;
 mod reassign;
@@ -42,9 +43,10 @@ pub use features::{
     FEATURES, FeatureUpdate, GROUP_FEATURE, SHARE_FEATURE, STREAMS_FEATURE, SupportedFeature, UpgradeType, bootstrap,
     served_level, supported_by_all, supported_features, update_features,
 };
-pub use full_disks::{DiskFullReplicas, report_disk_state, shortage};
+pub use full_disks::{DiskFullReplicas, leave_full_disk, report_disk_state, shortage};
+pub use handover::{Leadership, replaced_leader};
 pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};
-pub use reassign::{ReassignmentTarget, reassign};
+pub use reassign::{ReassignmentTarget, complete_reassignments, reassign};
 pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
 pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};
 pub use replicas::add_replicas;

@@ -8,14 +8,18 @@
 //! ```
 //! The old replicas stay in the ISR until the reassignment completes, so durability never drops. If the target replicas
 //! are already in sync (a subset or a reordering), the reassignment completes immediately. A second target replaces the
-//! first, and replicas that were being added only for the first are removed. The rules follow Kafka's controller, with
-//! one exception: a replica that was being removed is kept if the new target includes it, whereas Kafka still removes
-//! it.
+//! first, and replicas that were being added only for the first are removed.
+//!
+//! The rules follow Kafka's controller, with two exceptions. A replica that was being removed is kept if the new target
+//! includes it. A reassignment that removes a running leader completes in a separate step, [`complete_reassignments`],
+//! so that the leader can be drained first.
 
 use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
 use super::change::PartitionChangeBuilder;
+use super::failover::partition_indexes;
+use super::handover::hand_over;
 use super::topics::check_replicas;
 use super::{ApiError, MetadataRecordsResult};
 use crate::image::{MetadataImage, PartitionImage};
@@ -60,6 +64,24 @@ pub fn reassign(image: &MetadataImage, request: &ReassignmentTarget) -> Metadata
     }
 
     Ok(change.finish().map(MetadataRecord::PartitionChange).into_iter().collect())
+}
+
+/// Returns the records that complete the reassignments which only wait for the handover of their leader.
+pub fn complete_reassignments(image: &MetadataImage) -> Vec<MetadataRecord> {
+    let mut records = Vec::new();
+    for (topic, index) in image.topics().flat_map(partition_indexes) {
+        let partition = &topic.partitions[index];
+        if !partition.removing.contains(&partition.leader) {
+            continue;
+        }
+
+        let mut target = partition.replicas.clone();
+        target.retain(|node| !partition.removing.contains(node));
+        // The replica set changes only if the target is in sync. Until then, the leader stays.
+        let completion = hand_over(image, topic, index, &target, &[]).filter(|change| change.replicas.is_some());
+        records.extend(completion.map(MetadataRecord::PartitionChange));
+    }
+    records
 }
 
 fn begin_reassignment(change: &mut PartitionChangeBuilder<'_>, partition: &PartitionImage, target: &[NodeId]) {

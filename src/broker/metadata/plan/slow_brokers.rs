@@ -11,7 +11,8 @@ use strandline_protocol::ErrorCode;
 
 use super::ApiError;
 use super::change::{MIN_IN_SYNC, min_in_sync};
-use super::failover::{AlterIsr, change_of, first_ready};
+use super::failover::{AlterIsr, first_ready};
+use super::handover::hand_over;
 use crate::image::{MetadataImage, TopicImage};
 use crate::records::{MetadataRecord, PartitionChangeRecord};
 
@@ -37,7 +38,7 @@ pub fn step_aside(
         for (index, partition) in topic.partitions.iter().enumerate() {
             if partition.leader == id || scope == HandoverScope::Replicas && partition.isr.contains(&id) {
                 let floor = isr_floor(image, &topic.name, default_min_isr);
-                records.extend(hand_over(image, topic, index, id, floor).map(MetadataRecord::PartitionChange));
+                records.extend(leave_partition(image, topic, index, id, floor).map(MetadataRecord::PartitionChange));
             }
         }
     }
@@ -74,7 +75,7 @@ fn isr_floor(image: &MetadataImage, topic: &str, default_min_isr: usize) -> usiz
 
 /// Moves the leadership away from the slow broker `id`, and removes the broker from the ISR if at least `floor` other
 /// in-sync replicas are ready.
-fn hand_over(
+fn leave_partition(
     image: &MetadataImage,
     topic: &TopicImage,
     index: usize,
@@ -83,17 +84,11 @@ fn hand_over(
 ) -> Option<PartitionChangeRecord> {
     let partition = &topic.partitions[index];
     let others: Vec<NodeId> = partition.isr.iter().copied().filter(|node| *node != id).collect();
-    let ready: Vec<NodeId> = others.iter().filter_map(|node| first_ready(image, &[*node], &others)).collect();
+    let ready_count = others.iter().filter(|node| first_ready(image, &[**node], &others).is_some()).count();
 
-    let mut record = change_of(topic, index);
-    if partition.leader == id {
-        // Until the slow broker has applied this change, it refers its clients to the first other in-sync replica.
-        record.leader = *ready.first()?;
-    }
-    if ready.len() >= floor {
-        record.isr = Some(others);
-    }
-    (record != change_of(topic, index)).then_some(record)
+    let leaving_isr: &[NodeId] = if ready_count >= floor { &[id] } else { &[] };
+    let candidates = if partition.leader == id { others } else { vec![partition.leader] };
+    hand_over(image, topic, index, &candidates, leaving_isr)
 }
 
 #[cfg(test)]

@@ -17,8 +17,6 @@ use super::{FollowerState, IsrEligibilityFn, IsrUpdateOutcome, LeaderState};
 pub const SLOWNESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of checks after which a follower that lacks a record is slow.
 const SLOW_FOLLOWER_CHECKS: u32 = 6;
-/// The number of checks after which a leader is slow if all its followers lack a record.
-const SLOW_LEADER_CHECKS: u32 = 8;
 
 /// Counts the checks for which a follower has failed to reach an offset.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -106,15 +104,6 @@ impl LeaderState {
         IsrUpdateOutcome { proposal, ..self.advance_high_watermark(eligible) }
     }
 
-    /// Returns whether there are two or more in-sync followers and all of them lag, so that the leader is the likely
-    /// cause. A follower that has not fetched in this epoch may still be opening its log, and proves nothing.
-    pub(crate) fn is_slow_leader(&self) -> bool {
-        let lags = |follower: &FollowerState| {
-            follower.log_end >= 0 && follower.lag.behind_leader.check_count >= SLOW_LEADER_CHECKS
-        };
-        self.in_sync_followers().count() >= 2 && self.in_sync_followers().all(lags)
-    }
-
     fn in_sync_followers(&self) -> impl Iterator<Item = &FollowerState> {
         self.followers.iter().filter(|follower| self.isr.contains(&follower.node))
     }
@@ -131,8 +120,8 @@ mod tests {
     const NOW: Duration = Duration::ZERO;
 
     /// Appends a record before each check. Follower `n + 1` trails the leader, broker 0, by `delays[n]` checks. Returns
-    /// the leader's state, and the first proposed ISR with the number of its check.
-    fn run(delays: &[i64], min_in_sync_replicas: i32) -> (LeaderState, Option<(i64, Vec<NodeId>)>) {
+    /// the first proposed ISR, with the number of its check.
+    fn run(delays: &[i64], min_in_sync_replicas: i32) -> Option<(i64, Vec<NodeId>)> {
         let replicas: Vec<NodeId> = (0..=delays.len() as NodeId).collect();
         let metadata =
             LeaderAndIsr { leader_epoch: 0, partition_epoch: 0, isr: replicas.clone(), replicas, min_in_sync_replicas };
@@ -147,29 +136,22 @@ mod tests {
 
             leadership.count_lag(ANY);
             if let Some(proposal) = leadership.evict_slow_followers(NOW, ANY).proposal {
-                return (leadership, Some((check, proposal.isr.iter().map(|member| member.id).collect())));
+                return Some((check, proposal.isr.iter().map(|member| member.id).collect()));
             }
         }
-        (leadership, None)
+        None
     }
 
     #[test]
     fn a_follower_leaves_once_it_has_held_back_the_high_watermark_for_six_checks() {
-        assert_eq!(run(&[0, 99], 2).1, Some((7, vec![0, 1])));
-        assert_eq!(run(&[0, 6], 2).1, None);
+        assert_eq!(run(&[0, 99], 2), Some((7, vec![0, 1])));
+        assert_eq!(run(&[0, 6], 2), None);
     }
 
     #[test]
     fn a_slow_leader_evicts_nobody() {
-        assert_eq!(run(&[20, 20], 1).1, None);
-        assert_eq!(run(&[20, 23], 1).1, None);
-    }
-
-    #[test]
-    fn a_leader_is_slow_only_if_two_or_more_followers_all_lag() {
-        assert!(run(&[99, 99], 3).0.is_slow_leader());
-        assert!(!run(&[99, 0], 3).0.is_slow_leader());
-        assert!(!run(&[99], 3).0.is_slow_leader());
+        assert_eq!(run(&[20, 20], 1), None);
+        assert_eq!(run(&[20, 23], 1), None);
     }
 
     proptest! {
@@ -179,7 +161,7 @@ mod tests {
             min_in_sync_replicas in 1..5i32,
         ) {
             let floor = min_in_sync_replicas.max(2) as usize;
-            let (_, eviction) = run(&delays, min_in_sync_replicas);
+            let eviction = run(&delays, min_in_sync_replicas);
             if let Some((_, isr)) = &eviction {
                 prop_assert!(isr.len() >= floor);
                 for (node, delay) in (1..).zip(&delays) {

@@ -1,12 +1,11 @@
 //! The leader's write path: appending batches, and waiting for the ISR to replicate them (acks=all).
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_common::ids::Timestamp;
-use strandline_log::{AppendError, AppendInfo, AppendOptions, FirstTxnBatch, Log, TxnVerificationGuard};
+use strandline_common::ids::{Timestamp, TopicIdPartition};
+use strandline_log::{AppendError, AppendInfo, AppendOptions, AppendOrigin, FirstTxnBatch, Log, TxnVerificationGuard};
 use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::ErrorCode;
 
@@ -102,6 +101,10 @@ impl Partition {
             return self.reject_as_mirror(&inner.log, options).map(|skipped| (skipped, None));
         }
 
+        let is_from_producer = options.origin == AppendOrigin::Client;
+        if is_from_producer && !leadership.is_sole_replica() && self.is_draining() {
+            return Err(PartitionAppendError::Draining);
+        }
         self.check_disk_space(options.origin, acks)?;
         let in_sync = leadership.isr_size();
         let needed = leadership.effective_min_isr();
@@ -113,10 +116,8 @@ impl Partition {
         let appended = stalls.append(&mut inner.log, lock_wait, append)?;
         let replication =
             PendingProduceAck { offset: appended.last_offset + 1, leadership_period: inner.leadership_period };
-        // These records are acknowledged before they are replicated. Until they are committed, lagging followers must
-        // not trigger a slow leader handover, because a new leader would discard the records.
-        if acks == RequiredAcks::Leader {
-            self.early_ack_end.fetch_max(replication.offset, Ordering::AcqRel);
+        if is_from_producer {
+            inner.produced_end = inner.produced_end.max(replication.offset);
         }
         let pending_replication = |leadership: &LeaderState| {
             let is_committed = leadership.high_watermark() >= replication.offset;
@@ -149,13 +150,23 @@ impl Partition {
         Ok((appended, pending))
     }
 
+    fn is_draining(&self) -> bool {
+        let id = TopicIdPartition { topic_id: self.topic_id, partition: self.id.partition };
+        self.shared_state.draining.contains(id, self.leader_epoch())
+    }
+
     /// Returns the result of an append that waits for all in-sync replicas, or `None` while it is pending.
     pub fn replication_result(&self, append: PendingProduceAck) -> Option<Result<(), ErrorCode>> {
         let inner = self.inner.lock();
-        let ReplicaRole::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
         if inner.leadership_period != append.leadership_period {
-            return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER));
+            // A drained leader can be replaced before it has answered. An error would make the producer repeat a
+            // committed batch.
+            let was_committed = inner.leadership_period == append.leadership_period + 1
+                && append.offset <= inner.previous_period_high_watermark;
+            return Some(if was_committed { Ok(()) } else { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) });
         }
+
+        let ReplicaRole::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
         if leadership.high_watermark() < append.offset {
             return None;
         }

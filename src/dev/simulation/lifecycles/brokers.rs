@@ -236,5 +236,6 @@ impl World {
             });
             self.manager(leader).unwrap().handle_isr_response(&request.id, request.topic_id, response);
         }
+        self.complete_reassignment();
     }
 }

@@ -267,6 +267,14 @@ impl World {
             ReassignmentTarget { topic: TOPIC.into(), partition: 0, target: Some(target), may_change_factor: true };
         // An empty target is rejected.
         self.commit(plan::reassign(&self.image, &request).unwrap_or_default());
+        self.complete_reassignment();
+    }
+
+    fn complete_reassignment(&mut self) {
+        let records = plan::complete_reassignments(&self.image);
+        if !records.is_empty() {
+            self.commit(records);
+        }
     }
 
     fn elect_unclean(&mut self) {

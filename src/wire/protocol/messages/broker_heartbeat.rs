@@ -34,6 +34,17 @@ message! {
         has_stuck_write: bool [0+] tag 10007,
         /// Strandline extension: whether the broker's disk is near its limit.
         is_disk_busy: bool [0+] tag 10008,
+        /// Strandline extension: the drains that the broker has completed, or null from older releases.
+        completed_drains: Option<Vec<PartitionDrain>> [0+] tag 10009,
+    }
+
+    /// A request that a leader stop appending to a partition, and let its followers catch up.
+    PartitionDrain {
+        /// Identifies the handover that waits for this drain.
+        handover_id: i64,
+        topic_id: Uuid,
+        partition_index: i32,
+        leader_epoch: i32,
     }
 
     /// A replica that has corrupt or missing records.
@@ -84,5 +95,7 @@ message! {
         metadata_offset: i64 [0+] tag 10004,
         /// Strandline extension: the metadata offset of a fencing that the broker must announce to its clients, or 0.
         fencing_offset: i64 [0+] tag 10005,
+        /// Strandline extension: all partitions that the broker must drain.
+        drains: Vec<PartitionDrain> [0+] tag 10006,
     }
 }

@@ -21,6 +21,10 @@ fn apply_reassignment(image: &mut MetadataImage, request: &ReassignmentTarget) {
     apply(image, records);
 }
 
+fn complete(image: &mut MetadataImage) {
+    apply(image, complete_reassignments(image));
+}
+
 /// Sets the ISR that the leader requests.
 fn set_isr(image: &mut MetadataImage, isr: &[NodeId]) {
     let records = alter_isr(image, &isr_request(image, isr)).unwrap();
@@ -55,12 +59,20 @@ fn new_replicas_join_before_old_ones_are_removed() {
 }
 
 #[test]
-fn a_removed_leader_is_replaced_in_the_same_change() {
+fn a_running_leader_is_removed_only_by_a_handover() {
     let mut image = cluster(&[&[1, 2]]);
     apply_reassignment(&mut image, &move_to(&[4, 3]));
     set_isr(&mut image, &[1, 2, 3]);
+    assert_eq!(complete_reassignments(&image), []);
     set_isr(&mut image, &[1, 2, 3, 4]);
-    assert_eq!(state(&image), (&[4, 3][..], &[3, 4][..], NONE, NONE, 4));
+    assert_eq!(partition(&image).leader, 1);
+
+    let mut after_failure = image.clone();
+    fence(&mut after_failure, 1);
+    complete(&mut image);
+    for image in [image, after_failure] {
+        assert_eq!(state(&image), (&[4, 3][..], &[3, 4][..], NONE, NONE, 4));
+    }
 }
 
 #[test]
@@ -69,6 +81,7 @@ fn move_to_in_sync_replicas_completes_immediately() {
     apply_reassignment(&mut image, &move_to(&[3, 1, 2]));
     assert_eq!(state(&image), (&[3, 1, 2][..], &[1, 2, 3][..], NONE, NONE, 1), "another order: the leader stays");
     apply_reassignment(&mut image, &move_to(&[2]));
+    complete(&mut image);
     assert_eq!(state(&image), (&[2][..], &[2][..], NONE, NONE, 2), "fewer");
     assert!(reassign(&image, &move_to(&[2])).unwrap().is_empty());
     apply_reassignment(&mut image, &move_to(&[2, 4]));
@@ -223,6 +236,7 @@ enum Event {
     Move(Vec<NodeId>),
     Cancel,
     Prefer,
+    Complete,
 }
 
 fn any_event() -> impl Strategy<Value = Event> {
@@ -235,6 +249,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         3 => nodes().prop_shuffle().prop_map(Event::Move),
         1 => Just(Event::Cancel),
         1 => Just(Event::Prefer),
+        3 => Just(Event::Complete),
     ]
 }
 
@@ -255,6 +270,7 @@ fn apply_event(image: &mut MetadataImage, event: &Event) -> bool {
         Event::Move(target) => reassign(image, &move_to(target)),
         Event::Cancel => reassign(image, &cancel()),
         Event::Prefer => Ok(prefer_leaders(image, 10)),
+        Event::Complete => Ok(complete_reassignments(image)),
     };
     let granted = plan.is_ok();
     apply(image, plan.unwrap_or_default());
@@ -304,6 +320,7 @@ proptest! {
         if all.iter().any(|node| !partition(&image).isr.contains(node)) {
             set_isr(&mut image, &all);
         }
+        complete(&mut image);
         let current = partition(&image);
         prop_assert!(!current.is_reassigning(), "{current:?}");
         prop_assert_eq!(current.replicas.iter().copied().collect::<BTreeSet<_>>(), target);
