@@ -58,7 +58,16 @@ impl LocalCluster {
         change(&mut links);
         let sends = self.members.iter().map(|member| member.runner.send(BrokerCommand::Links(links.clone())));
         futures_util::future::join_all(sends).await;
+        if *links == LinkFaults::default() {
+            self.end_probations().await;
+        }
         self.changes.send_replace(());
+    }
+
+    /// Lets the brokers that a removed fault made slow rejoin their ISRs immediately.
+    async fn end_probations(&self) {
+        let sends = self.members.iter().map(|member| member.runner.send(BrokerCommand::EndProbations));
+        futures_util::future::join_all(sends).await;
     }
 
     /// Injects a disk fault into a broker. A fault with a limited number of failures requires a running broker, and is
@@ -86,6 +95,7 @@ impl LocalCluster {
         let mut disk = member.disk_faults.lock().await;
         disk.clear();
         member.runner.send(BrokerCommand::HealDisk).await;
+        self.end_probations().await;
         Ok(())
     }
 

@@ -42,6 +42,8 @@ pub(super) enum BrokerCommand {
     BreakDisk(DiskFault),
     /// Remove all faults from the disk.
     HealDisk,
+    /// End the probation of slow brokers.
+    EndProbations,
     /// Add a request fault.
     Refuse(RequestFault),
     /// Remove a request fault.
@@ -132,6 +134,7 @@ impl CommandTarget {
             BrokerCommand::Links(links) => self.network.set(&links),
             BrokerCommand::BreakDisk(fault) => self.disk.add(fault),
             BrokerCommand::HealDisk => self.disk.set(Vec::new()),
+            BrokerCommand::EndProbations => self.broker.end_probations(),
             // A refusal is an injected fault that makes the broker fail matching requests.
             BrokerCommand::Refuse(fault) => self.broker.request_faults().add(fault),
             BrokerCommand::EndRefusal(id) => self.broker.request_faults().end(id),
