@@ -115,6 +115,48 @@ def test_paused_leader_rejects_queued_writes_after_resuming() -> None:
         cluster.heal()
 
 
+def test_heal_ends_the_probation_of_a_slow_follower() -> None:
+    # With a long session, the cut fences no broker, which would also end its probation.
+    with sl.Cluster(brokers=3, config={"broker.session.timeout.ms": 60_000}) as cluster:
+        create(cluster.bootstrap_servers, "orders", [1, 2, 0])
+        cluster.network.partition({1}, {2})
+        with cluster.producer() as producer:
+            producer.send("orders", "tea").result()
+        assert "broker 2 " in findings(cluster, "broker-slow").lower()
+
+        cluster.heal()
+        assert not findings(cluster, "broker-slow")
+
+
+def test_doctor_reports_a_broker_that_is_down_as_a_problem() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.broker(2).stop()
+        severities = {finding.code: finding.severity for finding in cluster.admin().doctor().findings}
+        assert severities["node-not-serving"] == "problem"
+        assert "reachable" not in severities
+
+
+def test_dedicated_controller_probes_a_killed_broker_whatever_its_listener_name(tmp_path: Path) -> None:
+    class InternalListener(Ours):
+        def defaults(self) -> dict[str, str]:
+            protocols = {"listener.security.protocol.map": "INTERNAL:PLAINTEXT,CONTROLLER:PLAINTEXT"}
+            if self.number == 0:
+                return {"process.roles": "controller", **protocols}
+            return {"inter.broker.listener.name": "INTERNAL", **protocols}
+
+        def listeners(self, votes: bool) -> list[str]:
+            return super().listeners(votes)[1:] if votes else [f"INTERNAL://{self.place.address}"]
+
+    with ExitStack() as stack:
+        nodes = Nodes(tmp_path, kind=InternalListener, voters=[0])
+        stack.callback(nodes.kill)
+        controller, _, broker = nodes.all
+
+        broker.kill()
+        until("the broker is fenced", lambda: "fencing a broker" in controller.log.read_text())
+        assert "its port is closed" in controller.log.read_text()
+
+
 def test_transactions_do_not_wait_for_a_fenced_coordinator_or_leader() -> None:
     # With this timeout, only the fencing can end a request from one broker to another.
     with sl.Cluster(brokers=3, isolation="process", config={"request.timeout.ms": HOUR_MS}) as cluster:

@@ -5,14 +5,18 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use strandline_common::ids::{NodeId, Offset};
 use strandline_common::transport::BoxStream;
+use strandline_protocol::messages::alter_partition_reassignments::{
+    AlterPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
+};
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use strandline_protocol::messages::elect_leaders::ElectLeadersRequest;
 use strandline_protocol::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use strandline_protocol::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use strandline_protocol::messages::metadata::MetadataRequest;
 use strandline_protocol::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use strandline_protocol::{ErrorCode, Records, Request, Str, decode_response, encode_request};
-use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
+use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields, batches};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::wires::{Wires, client_port};
@@ -40,11 +44,13 @@ pub(super) struct Client {
 
 impl Client {
     pub(super) async fn connect(wires: &Arc<Wires>, node: NodeId) -> Client {
+        Client::try_connect(wires, node).await.expect("the broker refused the connection")
+    }
+
+    pub(super) async fn try_connect(wires: &Arc<Wires>, node: NodeId) -> Option<Client> {
         let host = wires.addressing().address_of(node).to_string();
-        Client {
-            wires: wires.clone(),
-            stream: wires.transport_for(CLIENTS).connect(&host, client_port(node)).await.unwrap(),
-        }
+        let stream = wires.transport_for(CLIENTS).connect(&host, client_port(node)).await.ok()?;
+        Some(Client { wires: wires.clone(), stream })
     }
 
     /// Connects, and sends the name and version of a client library.
@@ -72,7 +78,28 @@ impl Client {
     }
 
     async fn send<R: Request>(&mut self, request: &R) {
-        self.stream.write_all(&encode_request(request, VERSION, 0, None).unwrap().into_bytes()).await.unwrap();
+        // If the broker has closed the connection, reading the response fails too.
+        let _ = self.stream.write_all(&encode_request(request, VERSION, 0, None).unwrap().into_bytes()).await;
+    }
+
+    /// Sends a request whose API does not have [`VERSION`], and returns the response.
+    async fn call<R: Request>(&mut self, request: &R, version: i16) -> R::Response {
+        self.stream.write_all(&encode_request(request, version, 0, None).unwrap().into_bytes()).await.unwrap();
+        decode_response::<R>(self.read_frame().await.unwrap().into(), version).unwrap().message
+    }
+
+    /// Elects all preferred leaders, and returns the error code of each election that was needed.
+    pub(super) async fn elect_preferred_leaders(&mut self) -> Vec<ErrorCode> {
+        let response = self.call(&ElectLeadersRequest { topic_partitions: None, ..Default::default() }, 2).await;
+        let results = response.replica_election_results.into_iter().flat_map(|topic| topic.partition_result);
+        results.map(|result| result.error_code).collect()
+    }
+
+    pub(super) async fn reassign(&mut self, partition_index: i32, replicas: &[NodeId]) {
+        let partitions = vec![ReassignablePartition { partition_index, replicas: Some(replicas.to_vec()) }];
+        let topics = vec![ReassignableTopic { name: TOPIC.into(), partitions }];
+        let response = self.call(&AlterPartitionReassignmentsRequest { topics, ..Default::default() }, 0).await;
+        assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::NONE);
     }
 
     async fn receive<R: Request>(&mut self) -> R::Response {
@@ -102,8 +129,14 @@ impl Client {
     }
 
     async fn produce_with(&mut self, index: i32, acks: i16, options: BatchOptions) -> ErrorCode {
+        self.send_record(index, acks, options, b"v").await;
+        self.produce_result().await
+    }
+
+    /// Sends one record without waiting for the response.
+    pub(super) async fn send_record(&mut self, index: i32, acks: i16, options: BatchOptions, value: &[u8]) {
         let mut builder = BatchBuilder::new(options);
-        builder.append(NOW, None, Some(b"v"), std::iter::empty());
+        builder.append(NOW, None, Some(value), std::iter::empty());
         let partition_data = vec![PartitionProduceData {
             index,
             records: Some(Records(builder.build().unwrap())),
@@ -111,9 +144,34 @@ impl Client {
         }];
         let topic = TopicProduceData { name: Str::from(TOPIC), partition_data, ..Default::default() };
         self.send(&ProduceRequest { acks, timeout_ms: 10_000, topic_data: vec![topic], ..Default::default() }).await;
+    }
+
+    /// Returns the error code for the oldest record that was sent, or NETWORK_EXCEPTION if the broker disconnects.
+    pub(super) async fn produce_result(&mut self) -> ErrorCode {
         let response = self.receive_unless_closed::<ProduceRequest>().await;
         response
             .map_or(ErrorCode::NETWORK_EXCEPTION, |response| response.responses[0].partition_responses[0].error_code)
+    }
+
+    /// Returns the values of a partition's committed records.
+    pub(super) async fn values(&mut self, partition: i32) -> Vec<Vec<u8>> {
+        let mut values = Vec::new();
+        loop {
+            let fetch_offset = values.len() as Offset;
+            let wanted = FetchPartition { partition, fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() };
+            let topics = vec![FetchTopic { topic: TOPIC.into(), partitions: vec![wanted], ..Default::default() }];
+            self.send(&FetchRequest { topics, ..Default::default() }).await;
+            let found = self.receive::<FetchRequest>().await.responses.remove(0).partitions.remove(0);
+            assert_eq!(found.error_code, ErrorCode::NONE);
+            if fetch_offset == found.high_watermark {
+                return values;
+            }
+
+            for batch in batches(&found.records.unwrap()) {
+                let body = batch.unwrap().body(usize::MAX).unwrap();
+                values.extend(body.iter().map(|record| record.unwrap().value.unwrap().to_vec()));
+            }
+        }
     }
 
     /// Returns the brokers in this broker's metadata responses.
@@ -122,10 +180,21 @@ impl Client {
         self.receive::<MetadataRequest>().await.brokers.iter().map(|broker| broker.node_id).collect()
     }
 
-    /// Returns the partition's leader according to this broker's metadata.
-    pub(super) async fn leader(&mut self, partition: i32) -> NodeId {
+    /// Returns the partition's leader according to this broker's metadata, or `None` if the broker disconnects. Checks
+    /// that no response has named another leader for the same epoch.
+    pub(super) async fn leader(&mut self, partition: i32) -> Option<NodeId> {
         self.send(&MetadataRequest { topics: None, ..Default::default() }).await;
-        self.receive::<MetadataRequest>().await.topics[0].partitions[partition as usize].leader_id
+        let response = self.receive_unless_closed::<MetadataRequest>().await?;
+        let found = &response.topics[0].partitions[partition as usize];
+
+        let mut reported_leaders = self.wires.reported_leaders.lock().unwrap();
+        let first_leader = *reported_leaders.entry((partition, found.leader_epoch)).or_insert(found.leader_id);
+        assert_eq!(
+            found.leader_id, first_leader,
+            "epoch {} of partition {partition} has two leaders",
+            found.leader_epoch
+        );
+        Some(found.leader_id)
     }
 
     /// Fetches from an offset, and returns the response's error code.

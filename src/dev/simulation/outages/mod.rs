@@ -10,6 +10,8 @@
 //! | recovery | within a minute after an outage, each ISR is full without any new traffic. Each partition then accepts a write |
 //! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
+//! | exactly once | without an election for a failed node, producers without idempotence neither lose, duplicate nor reorder records ([`exactly_once`]) |
+//! | one leader per epoch | no two Metadata responses name different leaders for one leader epoch ([`clients`]) |
 //! | silent nodes | a silent broker is fenced within 2.5 s, but a shorter pause fences nobody ([`silent_nodes`]) |
 //! | client refresh | only a fencing for silence closes connections: those of librdkafka, eight times, without duplicating a record ([`client_refresh`]) |
 //! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
@@ -21,6 +23,7 @@
 mod addressing;
 mod client_refresh;
 mod clients;
+mod exactly_once;
 mod pauses;
 mod pod_networks;
 mod replaced_leaders;

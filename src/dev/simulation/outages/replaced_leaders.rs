@@ -17,26 +17,28 @@ fn links_of(node: NodeId) -> BTreeSet<Link> {
     REPLICAS.into_iter().filter(|other| *other != node).flat_map(|other| [(node, other), (other, node)]).collect()
 }
 
-/// Checks how a replaced leader redirects its clients. The partition must have exactly one committed record.
+/// Checks how a replaced leader sends its clients elsewhere. The partition must have exactly one committed record.
 async fn check_refers_clients(cluster: &Cluster, old: NodeId, partition: i32) {
-    let mut producer = Client::connect(&cluster.wires, old).await;
-    assert_eq!(producer.produce(partition, 1).await, NOT_LEADER);
-    let first_referral = producer.leader(partition).await;
+    for acks in [1, -1] {
+        let mut producer = Client::connect(&cluster.wires, old).await;
+        assert_eq!(producer.produce(partition, acks).await, NOT_LEADER);
+        assert_eq!(producer.leader(partition).await, Some(old), "new connections stay open");
+        pass(3_000).await;
+        assert_eq!(producer.produce(partition, acks).await, NOT_LEADER);
+        assert_eq!(producer.leader(partition).await, None);
+    }
 
     let mut consumer = Client::connect(&cluster.wires, old).await;
-    assert_eq!(consumer.leader(partition).await, old, "it may be the last survivor");
+    assert_eq!(consumer.leader(partition).await, Some(old), "it may be the last survivor");
     assert_eq!(consumer.fetch(partition, 0).await, ErrorCode::NONE);
     assert_eq!(consumer.fetch(partition, 1).await, ErrorCode::NONE);
-    assert_eq!(consumer.fetch(partition, 99).await, NOT_LEADER, "the new leader may have this offset");
-    pass(2_000).await;
+    assert_eq!(consumer.leader(partition).await, Some(old));
+    pass(3_000).await;
     assert_eq!(consumer.fetch(partition, 1).await, NOT_LEADER);
-    assert_eq!(consumer.leader(partition).await, first_referral);
+    assert_eq!(consumer.leader(partition).await, None);
 
-    pass(5_000).await;
-    assert_eq!(consumer.leader(partition).await, old, "referrals expire");
-    assert_eq!(producer.produce(partition, -1).await, NOT_LEADER);
-    let second_referral = producer.leader(partition).await;
-    assert_eq!(BTreeSet::from([old, first_referral, second_referral]), BTreeSet::from(REPLICAS));
+    let mut consumer = Client::connect(&cluster.wires, old).await;
+    assert_eq!(consumer.fetch(partition, 99).await, NOT_LEADER, "the new leader may have this offset");
 }
 
 #[test]
@@ -50,8 +52,11 @@ fn isolated_leader_redirects_clients_until_it_rejoins() {
             let partition = leaders.iter().position(|leader| *leader == old).unwrap() as i32;
 
             cluster.wires.cut(links_of(old));
-            let waiting_write = Client::connect(&cluster.wires, old).await.produce(partition, -1).await;
-            assert_eq!(waiting_write, NOT_LEADER, "the session ends before the request times out");
+            let mut idempotent = Client::connect(&cluster.wires, old).await;
+            let mut plain = Client::connect(&cluster.wires, old).await;
+            let codes = tokio::join!(idempotent.produce_idempotently(partition, 0), plain.produce(partition, -1));
+            assert_eq!(codes.0, NOT_LEADER, "the session ends before the request times out");
+            assert_eq!(codes.1, ErrorCode::REQUEST_TIMED_OUT, "an earlier retry could duplicate the batch");
             check_refers_clients(&cluster, old, partition).await;
 
             cluster.wires.cut(BTreeSet::new());
@@ -87,7 +92,7 @@ fn leaders_with_followers_keep_serving_without_a_controller() {
             for (partition, leader) in (0..).zip(&leaders).filter(|(_, leader)| **leader != 0) {
                 let mut client = Client::connect(&cluster.wires, *leader).await;
                 assert_eq!(client.produce(partition, 1).await, ErrorCode::NONE);
-                assert_eq!(client.leader(partition).await, *leader);
+                assert_eq!(client.leader(partition).await, Some(*leader));
             }
         }
         cluster

@@ -140,44 +140,21 @@ fn links_from(node: NodeId) -> BTreeSet<Link> {
 }
 
 #[test]
-fn a_slow_leader_hands_over_its_partitions_once_without_being_fenced() {
-    for distance_from_controller in [0, 1] {
+fn a_replication_backlog_moves_no_leader() {
+    for acks in [1, -1] {
         simulate(async {
-            let (cluster, _) = start(&REPLICAS, &[]).await;
-            let slow = (cluster.active_controller().0 + distance_from_controller) % 3;
-            let index = cluster.views()[0].iter().position(|partition| partition.leader == slow).unwrap();
-            cluster.wires.slow_down(links_from(slow));
+            let (cluster, leader) = start(&REPLICAS, &[]).await;
+            cluster.wires.slow_down(links_from(leader));
 
-            let history = cluster.keep_writing(index, 10).await;
-            assert_eq!(history.leader_changes, 1, "{history:?}");
-            assert!(history.delayed_until.iter().all(|until| until.as_secs() < 8), "{history:?}");
-            assert!(cluster.slowness_report(slow).starts_with(&format!("broker {slow} was too slow")));
-
-            let controller = cluster.brokers[slow as usize].broker().controller();
-            assert!(!controller.leader().borrow().is_us);
-            assert_eq!(controller.read(|image| image.live_brokers().count()), 3);
-            assert!(cluster.views()[0].iter().all(|partition| !partition.isr.contains(&slow)));
-
-            cluster.wires.slow_down(BTreeSet::new());
-            assert!(!cluster.until_healed("the handover").await.contains(&slow));
+            let mut producer = Client::connect(&cluster.wires, leader).await;
+            for _ in 0..20 {
+                assert_eq!(producer.produce(0, acks).await, ErrorCode::NONE);
+                pass(500).await;
+            }
+            assert_eq!(cluster.partition_at(leader, 0).leader_epoch, 0);
             cluster
         });
     }
-}
-
-#[test]
-fn a_slow_leader_keeps_a_partition_whose_acknowledged_records_are_not_replicated() {
-    simulate(async {
-        let (cluster, slow) = start(&REPLICAS, &[]).await;
-        cluster.wires.slow_down(links_from(slow));
-
-        let mut producer = Client::connect(&cluster.wires, slow).await;
-        for _ in 0..40 {
-            assert_eq!(producer.produce(0, 1).await, ErrorCode::NONE);
-            pass(500).await;
-        }
-        cluster
-    });
 }
 
 #[test]

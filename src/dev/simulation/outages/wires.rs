@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use strandline_common::clock::SystemClock;
-use strandline_common::ids::NodeId;
+use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use strandline_log::fs::memory::choices;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
@@ -54,6 +54,8 @@ pub(super) async fn pass(millis: usize) {
 /// The simulated network.
 pub(super) struct Wires {
     pub(super) paused: PausedNodes,
+    /// The first leader that a Metadata response named for each partition and leader epoch.
+    pub(super) reported_leaders: Mutex<HashMap<(i32, LeaderEpoch), NodeId>>,
     listeners: Mutex<HashMap<u16, mpsc::UnboundedSender<Incoming>>>,
     addressing: Mutex<Addressing>,
     cut_links: Mutex<BTreeSet<Link>>,
@@ -67,6 +69,7 @@ impl Wires {
         let choose = Mutex::new(Box::new(choices(seed)) as Box<_>);
         Arc::new(Wires {
             paused: PausedNodes::default(),
+            reported_leaders: Mutex::default(),
             listeners: Mutex::default(),
             addressing: Mutex::default(),
             cut_links: Mutex::default(),
