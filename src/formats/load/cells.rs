@@ -75,7 +75,7 @@ pub(crate) fn is_missing(cell: &str) -> bool {
 }
 
 /// Returns whether a cell starts with a digit, ignoring leading signs, separators and parentheses.
-fn starts_with_digit(cell: &str) -> bool {
+pub(crate) fn starts_with_digit(cell: &str) -> bool {
     cell.trim_start_matches(['-', '+', '.', ',', '(']).starts_with(|letter: char| letter.is_ascii_digit())
 }
 

@@ -1,12 +1,12 @@
 //! Detects non-data rows in a table: units below the header, and totals at the end.
 //!
-//! Such a row has a word in a column whose other cells start with digits. A trailing row is a total only if that word
-//! is a label such as "Total", or if its numbers are the sums of their columns. Any other outlier row is a record with
-//! an unusual value.
+//! Such a row has a word in a column whose other cells start with digits. A row of units has no number. A trailing row is
+//! a total only if that word is a label such as "Total", or if its numbers are the sums of their columns. Any other
+//! outlier row is a record with an unusual value.
 
 use std::collections::VecDeque;
 
-use super::cells::is_missing;
+use super::cells::{is_missing, starts_with_digit};
 use super::numbers::DecimalSeparator;
 
 /// The maximum number of unit rows below the header.
@@ -138,11 +138,14 @@ impl OddRows {
             if row.cells.iter().all(|cell| cell.is_empty() || is_missing(cell)) {
                 return row.cells.iter().position(|cell| !cell.is_empty());
             }
+            if row.cells.iter().any(|cell| starts_with_digit(cell)) {
+                return None;
+            }
+
             let mut odd = row.cells.iter().enumerate().filter(|(index, cell)| is_odd(*index, cell));
             let (column, cell) = odd.next()?;
-            let has_digits = || row.cells.iter().any(|cell| cell.starts_with(|letter: char| letter.is_ascii_digit()));
             // A single word that is not a known unit may be data.
-            label_column(row).or(((odd.next().is_some() || is_unit(cell)) && !has_digits()).then_some(column))
+            label_column(row).or((odd.next().is_some() || is_unit(cell)).then_some(column))
         };
 
         let mut skipped = Vec::new();

@@ -124,6 +124,14 @@ fn trailing_empty_cells_are_ignored() {
 }
 
 #[test]
+fn a_first_row_with_a_number_is_not_a_row_of_units() {
+    for first_row in ["Ground,12,3", "Basement,-1,", "Ground,none,3"] {
+        let text = format!("floor,rooms,area\n{first_row}\n1,20,4\n2,18,5\n3,9,2\n");
+        assert_eq!(read(&text, &CsvOptions::default()).unwrap().0.len(), 4, "{first_row}");
+    }
+}
+
+#[test]
 fn unit_and_total_rows_are_skipped() {
     let rows = "1,160,50.5\n2,170,60\n";
     let expected = [r#"{"id":1,"height":160,"weight":50.5}"#, r#"{"id":2,"height":170,"weight":60}"#];
