@@ -289,7 +289,7 @@ class PipelineOptions(_Inputs, total=False):
     window: Duration | Sessions | None
     every: Duration | None
     zone: str | ZoneInfo | None
-    lateness: Duration
+    lateness: Duration | None
     idle: Duration | None
     start: Position
     batch_rows: int

@@ -37,7 +37,8 @@ def copy(events: Any) -> Any:
 def pipeline(cluster: sl.Cluster, query: Any = copy, **options: Any) -> sl.Pipeline:
     """Return the pipeline `p`, which by default copies the timestamps in closed windows from `in` to `out`."""
     inputs = {"events": sl.rows("in", time="ts", schema=TIMES)}
-    return cluster.pipeline("p", query, **{"inputs": inputs, "output": "out", "window": "1s", "idle": None, **options})
+    defaults: dict[str, Any] = {"inputs": inputs, "output": "out", "window": "1s", "lateness": "0s", "idle": None}
+    return cluster.pipeline("p", query, **defaults | options)
 
 
 def written(cluster: sl.Cluster, topic: str = "out", column: str = "ts") -> list[Any]:

@@ -36,6 +36,9 @@ class BaseJob(ABC, Generic[StatusT]):
     def _new_runner(self, until: str | None) -> BaseRunner[StatusT]:
         """Create the runner for a new run."""
 
+    def _check_continuous_run(self) -> None:
+        """Raise if the job's definition supports only runs with `until`."""
+
     def _reads(self) -> set[str]:
         """Return the job's input topics."""
         return set()
@@ -83,6 +86,8 @@ class BaseJob(ABC, Generic[StatusT]):
     def _run(self, until: str | None, *, creates_topic_on_failure: bool) -> StatusT:
         from strandline._jobs import upstream
 
+        if until is None:
+            self._check_continuous_run()
         self._stop_earlier_run()
         runner = self._new_runner(until)
         runner.creates_topic_on_failure = creates_topic_on_failure
@@ -100,6 +105,7 @@ class BaseJob(ABC, Generic[StatusT]):
         Run
             A handle to monitor and stop the job. It is a context manager, and displays live progress in notebooks.
         """
+        self._check_continuous_run()
         self._stop_earlier_run()
         return Run(self._new_runner(None))
 

@@ -68,6 +68,7 @@ class Supervisor:
         # Whether the job has finished or been deleted.
         self.is_done = False
 
+        job._check_continuous_run()
         job._stop_earlier_run()
         self.run = self._start_run(previous=None)
 

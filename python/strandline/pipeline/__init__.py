@@ -367,8 +367,10 @@ class Pipeline(BaseJob[PipelineStatus]):
         How often a new hopping window starts. The query receives a row once per window that contains it.
     zone : str or ZoneInfo, optional
         The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
-    lateness : float, str or timedelta, default "0s"
-        How far out of order the rows within a partition may be.
+    lateness : float, str or timedelta, optional
+        How far out of order the rows within a partition may be. Later rows go to the topic `NAME-rejected`. A
+        continuous run with a window requires it. Without it, a run with `until` accepts rows in any order, and raises
+        if a row belongs to a window that an earlier run has closed.
     idle : float, str, timedelta or None, default "30s"
         How long to wait for a partition that has no new records before closing windows without it.
     start : position, default "earliest"
@@ -377,7 +379,8 @@ class Pipeline(BaseJob[PipelineStatus]):
     batch_rows : int, default 250000
         The maximum number of rows per micro-batch.
     memory : int or str, default "2GiB"
-        The memory limit for rows in open windows. A micro-batch is limited to an eighth of it, between 1 and 64 MiB.
+        The memory limit for rows in open windows. Without `lateness`, that includes every row that a run reads. A
+        micro-batch is limited to an eighth of it, between 1 and 64 MiB.
     """
 
     _kind = "pipeline"
@@ -400,7 +403,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         window: Duration | Sessions | None = None,
         every: Duration | None = None,
         zone: str | ZoneInfo | None = None,
-        lateness: Duration = "0s",
+        lateness: Duration | None = None,
         idle: Duration | None = "30s",
         start: Position = "earliest",
         batch_rows: int = 250_000,
@@ -425,7 +428,8 @@ class Pipeline(BaseJob[PipelineStatus]):
             value_format=value_format,
             output_schema=output_schema,
             **windows_of_arguments(window, every, zone),
-            lateness=millis("lateness", lateness),
+            lateness=0 if lateness is None else millis("lateness", lateness),
+            accepts_any_order=window is not None and lateness is None,
             idle=None if idle is None else millis("idle", idle),
             start=start,
             batch_rows=int(batch_rows),
@@ -453,6 +457,10 @@ class Pipeline(BaseJob[PipelineStatus]):
         from strandline.pipeline._runner import Runner
 
         return Runner(self._spec, self._query(), self._client, until, checks_batching=self._checks_batching)
+
+    def _check_continuous_run(self) -> None:
+        if self._spec.accepts_any_order:
+            raise self._spec.needs_lateness()
 
     def _with_check(self, check: bool) -> Pipeline:
         pipeline = copy.copy(self)
@@ -586,7 +594,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         Raises
         ------
         PipelineError
-            If another process takes over, or the checkpoint cannot be resumed.
+            If another process takes over, or the checkpoint cannot be resumed. Without `lateness`, a windowed pipeline
+            also raises if `until` is omitted, or if it cannot count a row.
         """
         return BaseJob.run(self._with_check(check), until)
 

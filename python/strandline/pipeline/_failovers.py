@@ -53,5 +53,6 @@ def _rewind_partition(saved: dict[str, Any], rewound: Callable[[int], int]) -> N
     saved["span"] = [min(offset, end) for offset in saved.get("span", (0, 0))]
     # Keep the clocks, so that new records for closed windows are late and no window is written twice.
     saved["moves"] = [(min(offset, end), clock) for offset, clock in saved["moves"]]
+    saved["limits"] = [(min(offset, end), lateness) for offset, lateness in saved.get("limits", [])]
     # The open windows lost rows, so disable the row count check on recovery.
     saved["held"] = None

@@ -89,6 +89,9 @@ class MicroBatchLoop:
         self.pace = MicroBatchPace()
         # Whether the last micro-batch read all available records. Set only in a run without `until`.
         self.has_caught_up = False
+        # The rejected rows that the next commit writes.
+        self._unsaved_rejected: list[pa.Table] = []
+        self._has_unsaved_progress = False
 
         self._open_topics(saved)
         self.changelogs = load_changelogs(writer, self.state_store, self.windows, state.get("changelogs", {}))
@@ -98,7 +101,7 @@ class MicroBatchLoop:
             self._warn_of_lost_state()
 
         # Save the run ID and the resolved start offsets, because "latest" or "1h" would differ after a restart.
-        self._commit([], [])
+        self._commit([])
 
     @property
     def origin(self) -> dict[str, Any] | None:
@@ -176,7 +179,7 @@ class MicroBatchLoop:
         ranges = {
             key: (buffers[key].next_offset, end) for key, (_, end) in parts.items() if buffers[key].next_offset < end
         }
-        has_moved = self._run_micro_batch(parts, ranges, readable, ends, is_due=is_periodic_work_due)
+        has_moved = self._run_micro_batch(parts, ranges, targets, readable, ends, is_due=is_periodic_work_due)
 
         if is_periodic_work_due:
             self._do_periodic_work(started_at, is_dormant=is_dormant)
@@ -227,6 +230,9 @@ class MicroBatchLoop:
             unread = {
                 key: (buffer.next_offset, min(buffer.checked_offset, ends[key])) for key, buffer in buffers.items()
             }
+        elif self.spec.accepts_any_order:
+            # No window closes before the end of the input, so pausing a partition would save no memory.
+            unread = {key: (buffer.next_offset, targets[key]) for key, buffer in buffers.items()}
         else:
             slowest = self.windows.slowest(without=self.idle_tracker.idle_partitions if self.idle_tracker else ())
             can_advance = any(buffers[key].next_offset < targets[key] for key in slowest)
@@ -246,6 +252,7 @@ class MicroBatchLoop:
         parts: Parts,
         ranges: InputRanges,
         targets: dict[PartitionId, int],
+        readable: dict[PartitionId, int],
         ends: dict[PartitionId, int],
         *,
         is_due: bool,
@@ -255,18 +262,26 @@ class MicroBatchLoop:
         windows = self.windows
         was_recovering = windows.is_recovering
         earlier_progress = self._partition_progress()
-        rejected = self._buffer_rows(parts)
+        self._unsaved_rejected += self._buffer_rows(parts)
         windows.recover()
 
-        has_backlog = any(windows.buffers[key].next_offset < end for key, end in targets.items())
+        has_backlog = any(windows.buffers[key].next_offset < end for key, end in readable.items())
         self.clocks.update_drained(ends, has_backlog=has_backlog, is_due=is_due)
         if not was_recovering:
             self.clocks.advance_idle_clocks(has_backlog=has_backlog)
         has_advanced = self._partition_progress() != earlier_progress
+        self._has_unsaved_progress |= has_advanced and not was_recovering
 
-        # Wall-clock time advances session frontiers continuously, so throttle the commits when there are no new rows.
-        if ranges or spec.sessions is None or self.until or self.context.now() >= self.committed_at + PERIODIC_INTERVAL:
-            self._commit_ready_calls(rejected, has_advanced and not was_recovering, self.progress.failure_note(ranges))
+        if spec.accepts_any_order:
+            # Any unread row may belong to any window. Save no progress either, so that a failed run changes nothing.
+            may_commit = all(windows.buffers[key].next_offset >= end for key, end in targets.items())
+        elif spec.sessions is not None and self.until is None and not ranges:
+            # Wall-clock time advances session frontiers continuously, so throttle the commits without new rows.
+            may_commit = self.context.now() >= self.committed_at + PERIODIC_INTERVAL
+        else:
+            may_commit = True
+        if may_commit:
+            self._commit_ready_calls(self.progress.failure_note(ranges))
         if was_recovering:
             self.reporter.report(waiting=windows.waiting)
         if ranges:
@@ -275,8 +290,14 @@ class MicroBatchLoop:
 
     def _check_memory(self) -> None:
         spec = self.spec
-        if (held := self.windows.held_bytes) > spec.memory:
+        held = self.windows.held_bytes + sum(table.nbytes for table in self._unsaved_rejected)
+        if held > spec.memory:
             advice = "use shorter windows and a second pipeline on their results, set idle, or increase memory"
+            if spec.accepts_any_order:
+                advice = (
+                    "without lateness=, all windows stay open until the whole input is read, so set lateness= to how "
+                    "far out of order rows can be, or increase memory"
+                )
             message = (
                 f"the open windows of pipeline {spec.name!r} use {held:,} bytes, which exceeds the memory limit of "
                 f"{spec.memory:,}"
@@ -302,16 +323,14 @@ class MicroBatchLoop:
             reader.upstream.forget(positions)
         return rejected
 
-    def _commit_ready_calls(self, rejected: list[pa.Table], is_unsaved: bool, failure_note: str) -> None:
+    def _commit_ready_calls(self, failure_note: str) -> None:
         """Run and commit each call that is ready. If none is, commit any rejected rows and unsaved progress."""
         saved_closed = self.windows.closed
         for call in self.windows.calls():
-            self._commit(self.calls.run(call, failure_note), rejected)
-            rejected = []
-            is_unsaved = False
+            self._commit(self.calls.run(call, failure_note))
             saved_closed = self.windows.closed
-        if is_unsaved or saved_closed != self.windows.closed:
-            self._commit([], rejected)
+        if self._has_unsaved_progress or saved_closed != self.windows.closed:
+            self._commit([])
 
     def _publish_idle_watermark(self) -> None:
         """Publish a watermark once per `idle` interval while idle, so downstream pipelines can close their windows."""
@@ -320,7 +339,7 @@ class MicroBatchLoop:
         is_due = self.context.now() >= self.committed_at + max(PERIODIC_INTERVAL, self.idle_tracker.timeout)
         is_new = self.idle_tracker.wall_time != self.published_wall_time or self.idle_tracker.wall_time == NEVER
         if is_due and is_new and self.clocks.quiet_time() is not None:
-            self._commit([], [])
+            self._commit([])
 
     def _finish(self) -> None:
         windows = self.windows
@@ -329,10 +348,11 @@ class MicroBatchLoop:
             closing_clocks = {name: windows.closing_clock(name) for name in self.spec.rows}
             for key in windows.buffers:
                 windows.move([key], closing_clocks[key[0]])
-            self._commit_ready_calls([], self._partition_progress() != earlier_progress, self.progress.failure_note({}))
+            self._has_unsaved_progress |= self._partition_progress() != earlier_progress
+            self._commit_ready_calls(self.progress.failure_note({}))
             self.reporter.report(waits_for=None)
         elif any(mark.quiet != self.clocks.quiet_time() for mark in self.outputs.marks.values()):
-            self._commit([], [])
+            self._commit([])
 
         if waiting := windows.waiting:
             upstream_clause = self.progress.upstream_clause()
@@ -340,7 +360,8 @@ class MicroBatchLoop:
             LOG.log(logging.INFO if self.origin is None else logging.WARNING, "pipeline %r %s", self.spec.name, message)
         self.writer.settle_all()
 
-    def _commit(self, results: list[TopicResult], rejected: list[pa.Table]) -> None:
+    def _commit(self, results: list[TopicResult]) -> None:
+        rejected = self._unsaved_rejected
         checkpoint = self._checkpoint()
         offsets = self._group_offsets()
 
@@ -355,6 +376,8 @@ class MicroBatchLoop:
         self._check_state_topic()
         changes = [change for changelog in self.changelogs.values() for change in changelog.changes()]
         self.writer.write_micro_batch(results, rejected, checkpoint, offsets, marks, changes)
+        self._unsaved_rejected = []
+        self._has_unsaved_progress = False
         self.progress.report_commit(results, rejected)
 
     def _checkpoint(self) -> PipelineState:

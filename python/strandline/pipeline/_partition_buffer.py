@@ -2,10 +2,10 @@
 
 Times are epoch milliseconds. A partition's *clock* is the highest event time seen so far, or the watermark of the
 upstream pipeline that writes the partition. Its *frontier* is the start of the window that contains `clock - lateness`.
-A row before the frontier is late.
+A row before the frontier is late. Without a lateness limit, this module reports no row as late.
 
 The checkpoint stores only offsets and clocks. A restart rereads the rows starting at `reread_offset`, and rejects the
-same rows as before.
+same rows as before. If `lateness` has changed since, `earlier_limits` holds the values that applied to those rows.
 """
 
 from __future__ import annotations
@@ -65,6 +65,13 @@ class ClockMove(NamedTuple):
 
     offset: int
     clock: int
+
+
+class EarlierLimit(NamedTuple):
+    """The lateness limit with which the rows before the offset `end` were checked. Checkpointed as a JSON array."""
+
+    end: int
+    lateness: int | None
 
 
 class OffsetSpan(NamedTuple):
@@ -174,6 +181,8 @@ class PartitionBuffer:
     held: list[pa.Table] = field(default_factory=list)
     # Rows before this offset were already checked for lateness before the restart.
     checked_offset: int = 0
+    # The limits that applied before `lateness` changed, in offset order.
+    earlier_limits: list[EarlierLimit] = field(default_factory=list)
     # The checkpointed state, kept until recovery has reread all rows before `checked_offset`.
     recovery_state: dict[str, Any] | None = None
     # The number and size of the rows read since this partition was last the slowest.
@@ -208,6 +217,7 @@ class PartitionBuffer:
         earlier_moves = [move for move in self.moves if move.offset <= oldest]
         later_moves = [move for move in self.moves if move.offset > oldest]
         self.moves = earlier_moves[-1:] + later_moves
+        self.earlier_limits = [limit for limit in self.earlier_limits if limit.end > oldest]
 
         waiting = (between(table.select([TIME, OFFSET]), closed)[OFFSET] for table in self.held)
         return {
@@ -220,6 +230,7 @@ class PartitionBuffer:
             "newest": self.clock,
             "span": self.watermark_span,
             "last": self.last_row_offset,
+            "limits": self.earlier_limits,
         }
 
     @classmethod
@@ -229,7 +240,14 @@ class PartitionBuffer:
         span = OffsetSpan(*state.get("span", _NO_OFFSETS))
         last = state.get("last", -1)
         return cls(
-            state["oldest"], state["clock"], moves, span, last, checked_offset=state["next"], recovery_state=state
+            state["oldest"],
+            state["clock"],
+            moves,
+            span,
+            last,
+            checked_offset=state["next"],
+            earlier_limits=[EarlierLimit(end, lateness) for end, lateness in state.get("limits", [])],
+            recovery_state=state,
         )
 
     def skip_margin(self, first: int) -> bool:
@@ -274,21 +292,42 @@ class PartitionBuffer:
     def _is_in_span(self, rows: pa.Table) -> Any:
         return is_within(rows[OFFSET].combine_chunks(), *self.watermark_span)
 
-    def check(self, rows: pa.Table, grid: Grid, lateness: int, marks: list[ClockMove]) -> CheckedRows:
+    def check(self, rows: pa.Table, grid: Grid, lateness: int | None, marks: list[ClockMove]) -> CheckedRows:
         """Advance the clock, and find the rows to reject.
 
         `rows` must be a single chunk. `marks` are the new upstream watermarks, in ascending order.
         """
+        parts = []
+        for limit in self.earlier_limits:
+            if count := count_before(rows[OFFSET], limit.end):
+                parts.append(self._check_with_limit(rows[:count], grid, limit.lateness, []))
+                rows = rows[count:]
+        if rows.num_rows:
+            parts.append(self._check_with_limit(rows, grid, lateness, marks))
+
+        if len(parts) == 1:
+            return parts[0]
+        reasons = pa.concat_arrays([part.rejection_reasons for part in parts])
+        return CheckedRows(reasons, pa.concat_arrays([part.clocks_before for part in parts]))
+
+    def _check_with_limit(
+        self, rows: pa.Table, grid: Grid, lateness: int | None, marks: list[ClockMove]
+    ) -> CheckedRows:
         times = rows[TIME].chunk(0)
         is_too_early = pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(MAX_AHEAD_MS)))
-        reasons = _rejected(rows[ERROR].chunk(0), times.is_null(), text(NO_TIME))
-        reasons = _rejected(reasons, is_too_early, text(TOO_EARLY))
+        unusable = _rejected(rows[ERROR].chunk(0), times.is_null(), text(NO_TIME))
+        reasons = _rejected(unusable, is_too_early, text(TOO_EARLY))
 
         valid_times = times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)
         counted = self.times_outside_span(rows, valid_times)
         clocks = pc.cumulative_max(pa.concat_arrays([integers([self.clock]), counted.fill_null(integer(NEVER))]))
         self.clock = clocks[-1].as_py()
         clocks_before = clocks[:-1]
+
+        if lateness is None:
+            # A row from the future is counted too. It has not advanced the clock, so it closes no window.
+            self.moves = self.moves + marks[-1:]
+            return CheckedRows(unusable, clocks_before)
 
         # Skip the exact check in the common case that no row is out of order by more than `lateness`.
         earliest = pc.subtract(clocks_before, integer(lateness))

@@ -143,7 +143,11 @@ class SessionWindows(Windows):
 
     def recover(self) -> None:
         """Drop closed sessions during recovery, because one long open session may span many closed ones."""
-        if self.is_recovering and self.closed is not None:
+        # The frontier bounds the unread rows only if they were checked with the current lateness limit.
+        is_bounded = not self.spec.accepts_any_order and not any(
+            buffer.earlier_limits for buffer in self.buffers.values()
+        )
+        if self.is_recovering and self.closed is not None and is_bounded:
             self._drop_closed_rows(min(self.closed, self._min_frontier()))
         super().recover()
 

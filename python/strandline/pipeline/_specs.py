@@ -178,6 +178,9 @@ class Spec:
     start: Any
     batch_rows: int
     memory: int
+    # Whether the pipeline has a window but no `lateness` argument, in which case `lateness` is 0. A run then reads its
+    # whole input before it closes a window, and never omits a row.
+    accepts_any_order: bool = False
     keep_key: bool = True
     states: dict[str, State] = field(default_factory=dict)
     tombstones: str | Mapping[str, str] | None = None
@@ -261,6 +264,11 @@ class Spec:
         """Whether an input has `before` or `after`."""
         return any(rows.before or rows.after for rows in self.rows.values())
 
+    @property
+    def lateness_limit(self) -> int | None:
+        """How far out of order a row may be, or `None` if there is no limit."""
+        return None if self.accepts_any_order else self.lateness
+
     def after(self, name: str) -> int:
         """Return how far past the end of a grid interval a call needs an input's rows."""
         return self.rows[name].after + self.overlap
@@ -323,12 +331,12 @@ class Spec:
         return f"{self.name}-rejected"
 
     def settings(self) -> dict[str, Any]:
-        """Return the settings that determine how rows are assigned to calls. Changing them requires a reset."""
+        """Return the settings that assign rows to calls. Changing any but `lateness` requires a reset."""
         inputs = {
             name: [rows.topic, rows.time, rows.before, rows.after, sorted(rows.options.get("partitions") or [])]
             for name, rows in self.rows.items()
         }
-        settings: dict[str, Any] = {"window": self.window, "lateness": self.lateness, "inputs": inputs}
+        settings: dict[str, Any] = {"window": self.window, "lateness": self.lateness_limit, "inputs": inputs}
 
         if self.grid is not None and not self.grid.is_fixed:
             settings |= {"months": self.grid.months, "zone": self.grid.zone}
@@ -379,6 +387,14 @@ class Spec:
         """Return the error for a result that has no output topic."""
         return PipelineError(
             f"pipeline {self.name!r} has no output: name a topic, or return a dict of topic to DataFrame"
+        )
+
+    def needs_lateness(self) -> PipelineError:
+        """Return the error for a continuous run that cannot know when a window is complete."""
+        return PipelineError(
+            f"pipeline {self.name!r} has a window but no lateness, so a continuous run cannot tell when a window is "
+            'complete: define it with lateness= set to how far out of order rows can arrive, such as lateness="1m" '
+            '("0s" if they are always in order), or process the existing rows with run(until="latest")'
         )
 
     def needs_reset(self, problem: str) -> PipelineError:

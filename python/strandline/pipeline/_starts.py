@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._jobs.origins import lineage_of_topic
 from strandline.pipeline._partition_buffer import NEVER
-from strandline.pipeline._windows import Start
+from strandline.pipeline._windows import Start, first_unused_time
 
 if TYPE_CHECKING:
     from strandline._base.clients import Connected
@@ -74,6 +74,10 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
         if state["origin"] is None:
             raise spec.needs_reset(problem)
         return {"origin": state["origin"]}
+    if state["settings"]["lateness"] != spec.lateness_limit:
+        if state["origin"] is not None:
+            return {"origin": state["origin"]}
+        state = _with_new_lateness(spec, state)
 
     if state["origin"] is not None:
         for name, rows in spec.rows.items():
@@ -90,6 +94,25 @@ def resumable_state(spec: Spec, client: Connected, state: dict[str, Any]) -> dic
         for name, saved_partitions in state["windows"]["lanes"].items()
     }
     return {**state, "ranks": {}, "windows": {**state["windows"], "lanes": partitions}}
+
+
+def _with_new_lateness(spec: Spec, state: dict[str, Any]) -> dict[str, Any]:
+    """Adapt a checkpoint so that the pipeline's `lateness` applies only to the rows that have not been read yet."""
+    closed = state["windows"]["closed"]
+    earlier_lateness = state["settings"]["lateness"]
+
+    partitions: dict[str, dict[str, Any]] = {name: {} for name in state["windows"]["lanes"]}
+    for name, saved_partitions in state["windows"]["lanes"].items():
+        for index, saved in saved_partitions.items():
+            next_offset = saved["next"]
+            moves = saved["moves"]
+            if closed is not None:
+                # A higher lateness moves the frontier back, which must not reopen a closed window.
+                moves = [(offset, clock) for offset, clock in moves if offset < next_offset]
+                moves.append((next_offset, first_unused_time(spec, name, closed) + spec.lateness))
+            limits = [*saved.get("limits", []), (next_offset, earlier_lateness)]
+            partitions[name][index] = saved | {"moves": moves, "limits": limits}
+    return {**state, "windows": {**state["windows"], "lanes": partitions}}
 
 
 def _earlier_origin(state: dict[str, Any]) -> dict[str, Any] | None:
@@ -129,7 +152,6 @@ def _labeled_settings(settings: dict[str, Any], times: dict[str, str]) -> dict[s
         "sessions (gap in ms, by, longest)": settings.get("sessions"),
         "window (ms)": settings["window"] and settings["window"] + settings.get("overlap", 0),
         "every= interval (ms)": settings["window"],
-        "lateness (ms)": settings["lateness"],
         "input topics": {name: entry[0] for name, entry in inputs.items()},
         "time columns": {name: times.get(name) for name in inputs} if has_window else None,
         "margins (ms)": {name: entry[2:4] for name, entry in inputs.items()},

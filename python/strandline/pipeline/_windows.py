@@ -50,7 +50,8 @@ if TYPE_CHECKING:
 
 # The maximum number of windows per call, for a query that also receives empty windows.
 MAX_WINDOWS = 100_000
-# The approximate maximum number of rows per call with hopping windows, which copy each row once per window.
+# The approximate maximum number of rows per call with hopping windows, which copy each row once per window, and in a
+# run that closes all of its windows at the end.
 MAX_COPIES = 1_000_000
 
 
@@ -158,6 +159,12 @@ def ordering_times(spec: Spec, call: Call, rows: pa.Table) -> RowsWithTimes:
     return RowsWithTimes(rows, pc.subtract(rows[END], 1))
 
 
+def first_unused_time(spec: Spec, name: str, closed: int) -> int:
+    """Return the lowest frontier of the input `name` at which the windows before `closed` are complete."""
+    assert spec.grid is not None
+    return spec.grid.ceil(closed + spec.after(name))
+
+
 class Windows:
     """Buffers a pipeline's input partitions and closes its windows. `closed` is the start of the first open window."""
 
@@ -185,7 +192,9 @@ class Windows:
 
     def open(self, name: str, partition: int, offset: int) -> None:
         """Add a partition. Any of its rows that belong to closed windows are late."""
-        moves = [] if self.closed is None else [ClockMove(offset, self.closed + self.spec.overlap + self.spec.lateness)]
+        moves = []
+        if self.closed is not None:
+            moves.append(ClockMove(offset, first_unused_time(self.spec, name, self.closed) + self.spec.lateness))
         self.buffers[name, partition] = PartitionBuffer(next_offset=offset, moves=moves)
 
     @property
@@ -314,13 +323,47 @@ class Windows:
             accepted = rows
         else:
             rows = rows.combine_chunks()
-            reasons, clocks = buffer.check(rows, self.spec.grid, self.spec.lateness, marks)
+            reasons, clocks = buffer.check(rows, self.spec.grid, self.spec.lateness_limit, marks)
+            if self.spec.accepts_any_order:
+                self._require_countable(key, rows, reasons)
             accepted = rows.drop_columns([column for column in rows.column_names if column.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
 
         has_rejected = reasons.null_count < len(reasons)
         self._buffer_rows(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
         return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
+
+    def _require_countable(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
+        """Raise if a new row has no event time, or belongs to a closed window. No argument permits omitting it."""
+        spec = self.spec
+        name, partition = key
+        source = spec.rows[name]
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked_offset))
+
+        def error_for(offsets: Any, problem: str) -> PipelineError:
+            record = f"the record at offset {offsets[0].as_py()} of {source.topic}-{partition}"
+            return PipelineError(f"pipeline {spec.name!r} cannot count {record}, because {problem}")
+
+        if source.options["errors"] == "raise" and reasons.null_count < len(reasons):
+            timeless = rows[OFFSET].filter(pc.and_(is_new, reasons.is_valid()))
+            if len(timeless):
+                advice = f'pass errors="reject" to input {name!r} to write such records to {spec.rejected_topic}'
+                raise error_for(timeless, f"it has no event time in {source.time!r}: correct time=, or {advice}")
+
+        if self.closed is None:
+            return
+        is_closed = pc.less(rows[TIME], integer(self.closed + spec.after(name)))
+        if self.start.begin > NEVER:
+            # The start position excludes these rows.
+            is_closed = pc.and_(is_closed, pc.greater_equal(rows[TIME], integer(self.start.begin - source.before)))
+        late = rows[OFFSET].filter(pc.and_(pc.and_(is_new, reasons.is_null()), is_closed))
+        if len(late):
+            advice = (
+                f'define the pipeline with lateness=, such as lateness="1m", to write late rows to '
+                f"{spec.rejected_topic} and keep future windows open longer, or call reset(clear=True) to delete all "
+                "records in the output topics and recompute them"
+            )
+            raise error_for(late, f"it is late for a window that an earlier run has closed: {advice}")
 
     def _buffer_rows(self, key: PartitionId, rows: pa.Table) -> None:
         held = self.buffers[key].held
@@ -380,16 +423,17 @@ class Windows:
                 yield call
 
     def _max_call_end(self, grid: Grid, start: int) -> int:
-        """Return the latest end for a call that keeps the row copies for hopping windows within the limit."""
+        """Return the latest end for a call that keeps its rows, and their copies for hopping windows, in the limit."""
         max_rows = max(self.spec.batch_rows, MAX_COPIES) * grid.size // (self.spec.overlap + grid.size)
-        if not self.spec.overlap or self.waiting <= max_rows:
+        if not (self.spec.overlap or self.spec.accepts_any_order) or self.waiting <= max_rows:
             return ENDLESS
         times = pa.concat_arrays(
             [chunk for buffer in self.buffers.values() for rows in buffer.held for chunk in rows[TIME].chunks]
         )
         # The windows before `end` contain at most `max_rows` rows. A single window needs no copies, so it always fits.
-        end = grid.floor(times.sort()[max_rows].as_py() - self.spec.overlap)
-        return max(end, start + grid.size * max(1, MAX_COPIES // len(times)))
+        first_excess_row = pc.partition_nth_indices(times, pivot=max_rows)[max_rows].as_py()
+        end = grid.floor(times[first_excess_row].as_py() - self.spec.overlap)
+        return max(end, grid.end(start), grid.floor(start + grid.size * (MAX_COPIES // len(times))))
 
     def call_with_all_rows(self) -> Call:
         """Return one call with all buffered rows, including those in open windows."""
@@ -428,7 +472,9 @@ class Windows:
         first, last = self._buffered_times()
         first = max(grid.floor(first - self.spec.overlap), self.start.begin)
         last = grid.end(last)
-        if self.wants_empty and self.closed is None and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
+        # With a lateness limit, rows from the future are rejected, so only the first rows can be that far apart.
+        is_unbounded = self.closed is None or self.spec.accepts_any_order
+        if self.wants_empty and is_unbounded and (count := (last - first) // grid.size) > 100 * MAX_WINDOWS:
             message = f"the rows of pipeline {self.spec.name!r} span {count:,} windows starting at {first}"
             raise PipelineError(
                 f"{message}, too many for a query that includes empty windows: start after the oldest rows"

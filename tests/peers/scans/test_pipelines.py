@@ -18,7 +18,9 @@ def test_windows_a_table_and_rejected_rows(bootstrap: str) -> Transcript:
         producer.send(users, {"country": "NO"}, key="ada")
         inputs = {"orders": sl.rows(orders, time="ts"), "users": sl.table(users, key="user")}
         name = f"{orders}-revenue"
-        revenue = client.pipeline(name, QUERY, inputs=inputs, window="1s", idle=None, output=name, batch_rows=2)
+        revenue = client.pipeline(
+            name, QUERY, inputs=inputs, window="1s", lateness=0, idle=None, output=name, batch_rows=2
+        )
         for times in ([100, 900, 1_100], [500, 1_200, 2_000]):
             producer.flush()
             producer.send_table(orders, pa.table({"ts": times, "user": ["ada"] * 3, "amount": times}))

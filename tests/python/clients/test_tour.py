@@ -205,7 +205,9 @@ def windows(site: Site) -> None:
     inputs = {"orders": sl.rows(site.input, time="ts")}
     query = "SELECT item, count(*) AS n FROM orders GROUP BY ALL"
     sessions = sl.sessions("1m", by="item", longest="2m")
-    pipeline = site.client.pipeline(site.name, query, inputs=inputs, window=sessions, output=site.output, idle=None)
+    pipeline = site.client.pipeline(
+        site.name, query, inputs=inputs, window=sessions, lateness=0, output=site.output, idle=None
+    )
     assert pipeline.run(until="latest").read == 3
     assert pipeline.run(until="end").written == 2
     site.send_orders()

@@ -38,7 +38,8 @@ with sl.Cluster() as cluster, sl.Cluster() as other:
     run(pipeline("function", lambda events: events.select(["n"])))
     run(cluster.export("export", "events", sys.argv[1], schema=schema))
     run(pipeline("filter", "SELECT n / 2 AS half FROM events WHERE n > 3"))
-    run(pipeline("window", "SELECT window_start, user, sum(n) AS n FROM events GROUP BY ALL", window="5s", key="user"))
+    sums = "SELECT window_start, user, sum(n) AS n FROM events GROUP BY ALL"
+    run(pipeline("window", sums, window="5s", lateness="0s", key="user"))
     users = {"users": sl.table("events", key="user")}
     run(pipeline("join", "SELECT events.n, users.n AS last FROM events JOIN users USING (user)", users))
     added = "SELECT user, sum(n) AS n FROM (FROM totals UNION ALL SELECT user, n FROM events) GROUP BY ALL"

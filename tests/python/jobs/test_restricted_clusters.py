@@ -89,7 +89,9 @@ def test_the_first_run_of_a_view_reports_that_it_cannot_restart(caplog: pytest.L
 def test_late_row_warns_about_unreadable_watermark_topic(caplog: pytest.LogCaptureFixture) -> None:
     with client_without("ALL", "sales-watermarks") as client:
         sell(client, second=60)
-        pipeline = client.pipeline("p", COUNTS, inputs=sl.rows("sales", time="ts"), window="1s", output="out")
+        pipeline = client.pipeline(
+            "p", COUNTS, inputs=sl.rows("sales", time="ts"), window="1s", lateness=0, output="out"
+        )
         pipeline.run(until="latest")
         assert "sales-watermarks" not in caplog.text
         sell(client, second=1)

@@ -158,7 +158,9 @@ def test_preview_rejects_query_that_depends_on_batch_boundaries(cluster: sl.Clus
 
 
 def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
-    sums = sl.Pipeline(None, "p", with_polars, inputs={"events": sl.rows("in", time="ts")}, window="1s", output="out")
+    sums = sl.Pipeline(
+        None, "p", with_polars, inputs={"events": sl.rows("in", time="ts")}, window="1s", lateness=0, output="out"
+    )
     with pytest.warns(UserWarning, match="rejects 1 of 3 rows: 1 late"):
         assert sums.apply({"events": pl.DataFrame({"ts": [100, 1100, 200]})})["ts"].to_list() == [100, 1100]
 
@@ -187,7 +189,7 @@ def write_job_file(cluster: sl.Cluster, directory: Path) -> str:
     (directory / "job.py").write_text(f"""import strandline as sl
 job = sl.connect({cluster.bootstrap_servers!r}).pipeline(
     "p", lambda events: events.select(["ts"]), inputs={{"events": sl.rows("in", time="ts")}},
-    window="1s", idle=None, output="out", batch_rows=20)
+    window="1s", lateness=0, idle=None, output="out", batch_rows=20)
 """)
     return str(directory / "job.py")
 

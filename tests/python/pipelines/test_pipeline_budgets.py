@@ -118,7 +118,14 @@ def test_windows_over_large_records_stay_within_the_memory_limit(cluster: sl.Clu
     send_images(cluster, [RECORD_BYTES] * BACKLOG, partitions=4)
 
     job = cluster.pipeline(
-        "p", lambda events: events.select(["ts"]), inputs="in", output="out", window="2s", idle=None, memory=MEMORY
+        "p",
+        lambda events: events.select(["ts"]),
+        inputs="in",
+        output="out",
+        window="2s",
+        lateness=0,
+        idle=None,
+        memory=MEMORY,
     )
 
     assert job.run(until="end").written == BACKLOG

@@ -21,7 +21,9 @@ def cluster() -> Iterator[sl.Cluster]:
 def downstream(cluster: sl.Cluster, time: str = "ts") -> sl.Pipeline:
     """Return a pipeline that copies the closed windows of `out` to `end`."""
     inputs = {"events": sl.rows("out", time=time)}
-    return cluster.pipeline("q", "SELECT ts FROM events", inputs=inputs, window="1s", idle=None, output="end")
+    return cluster.pipeline(
+        "q", "SELECT ts FROM events", inputs=inputs, window="1s", lateness=0, idle=None, output="end"
+    )
 
 
 @pytest.mark.parametrize("batch_rows", [2, 5, 1000])

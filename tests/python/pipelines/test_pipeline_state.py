@@ -247,7 +247,7 @@ def test_row_at_session_end_starts_the_next_session() -> None:
 def test_restart_continues_after_session_split_at_maximum_length(own: sl.Cluster) -> None:
     # Because user `y` has an open session, each restart rereads part of user `x`'s closed session.
     window, inputs = sl.sessions("1s", by="user", longest="2s"), {"a": sl.rows("a", time="ts")}
-    visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, output="out", idle=None)
+    visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, lateness=0, output="out", idle=None)
     for events in ([("x", 0), ("x", 900), ("y", 1500), ("x", 1800), ("x", 2100)], [("x", 2900)]):
         feed(own, *({"user": user, "ts": time} for user, time in events))
         visits.run(until="latest")
@@ -266,7 +266,7 @@ def test_sessions_and_overlapping_windows_propagate_watermarks(own: sl.Cluster, 
     query = "SELECT window_start AS at, user FROM a GROUP BY ALL"
     first = own.pipeline("p", query, inputs={"a": sl.rows("a", time="ts")}, output="out", idle=None, **options)
     inputs = {"a": sl.rows("out", time="at")}
-    second = own.pipeline("q", BOUNDS, inputs=inputs, window="1s", output="counts", idle=None)
+    second = own.pipeline("q", BOUNDS, inputs=inputs, window="1s", lateness=0, output="counts", idle=None)
     for times in (range(5000, 9000, 500), range(9000, 12_000, 500)):
         feed(own, *({"user": user, "ts": time} for time in times for user in ("long", f"u{time}")))
         first.run(until="latest")
