@@ -583,8 +583,8 @@ class Pipeline(BaseJob[PipelineStatus]):
             Return once all existing records are read. "latest" leaves windows open for the next run. "end" closes them,
             so rows that arrive for them afterwards are late. Without `until`, the pipeline waits for missing inputs.
         check : bool, default True
-            Repeat the first calls of a new query on smaller batches, and warn if the results differ. Pass `False` for
-            a function that is expensive or random, such as a sampling model.
+            Repeat the first calls of a new query on smaller batches, and raise if the results differ. Pass `False` for
+            a query that is expensive or random, such as a sampling model.
 
         Returns
         -------
@@ -607,8 +607,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         Parameters
         ----------
         check : bool, default True
-            Repeat the first calls of a new query on smaller batches, and warn if the results differ. Pass `False` for
-            a function that is expensive or random, such as a sampling model.
+            Repeat the first calls of a new query on smaller batches, and raise if the results differ. Pass `False` for
+            a query that is expensive or random, such as a sampling model.
 
         Returns
         -------

@@ -18,6 +18,7 @@ from strandline.pipeline._fields import concat
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._partition_buffer import NEVER, TIME, between
 from strandline.pipeline._rounding import floats_differ, has_rows, may_have_floats
+from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._windows import Call, ordering_times
 from strandline.scan._arrays import has, row_numbers
 
@@ -222,8 +223,7 @@ def _digest_of(query: object) -> str:
 class BatchingCheck:
     """Applies the batching checks of `preview` to the first calls of a run.
 
-    The checks only warn, because a query may depend on batching on purpose. Calling a function can be expensive, so a
-    later run repeats no check of the same function, even if it failed.
+    Calling a function can be expensive, so a later run repeats no check that the same function has passed.
     """
 
     def __init__(self, query: Query, saved: list[Any] | None, *, is_enabled: bool) -> None:
@@ -239,7 +239,6 @@ class BatchingCheck:
         self._passed_row_count: int = saved[1]
         # The largest row count per input that passed `check_hidden`.
         self._passed_with_hidden = Counter[str](function_state.get("hidden", {}))
-        self._has_warned: bool = function_state.get("warned", False)
         self._earlier: Call | None = None
 
         # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
@@ -248,9 +247,9 @@ class BatchingCheck:
 
     def state(self) -> list[Any]:
         """Return the data to save in the checkpoint."""
-        state: list[Any] = [self._digest, 0 if self._has_warned else self._passed_row_count]
+        state: list[Any] = [self._digest, self._passed_row_count]
         if self.query.spec.sql is None:
-            state.append({"hidden": dict(self._passed_with_hidden), "warned": self._has_warned})
+            state.append({"hidden": dict(self._passed_with_hidden)})
         return state
 
     def check(self, call: Call, results: Tables, empty_inputs: Tables, run: Callable[[Call, Tables], Tables]) -> None:
@@ -259,7 +258,7 @@ class BatchingCheck:
         Calls without results are skipped. `run` runs the query, given a call and the rows of each state.
         """
         spec = self.query.spec
-        if self._has_warned or self._passed_row_count >= CHECKED_ROWS or not results or not self._may_rerun_query:
+        if self._passed_row_count >= CHECKED_ROWS or not results or not self._may_rerun_query:
             return
 
         # The first calls of an unwindowed query may be too small to split, so SQL is checked on accumulated rows.
@@ -281,7 +280,7 @@ class BatchingCheck:
             return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in sliced_calls))
 
         self._passed_row_count = checked_call.count
-        self._warn(compare)
+        self._verify(compare)
 
     def _accumulate(self, call: Call) -> Call:
         """Prepend the rows of earlier small calls, because an aggregate cannot be detected in calls of a single row."""
@@ -296,9 +295,9 @@ class BatchingCheck:
     def check_hidden(
         self, call: Call, empty_inputs: Tables, state_store: StateStore, run: Callable[[Call, Tables], Tables]
     ) -> None:
-        """Warn if the results change when the query also receives the state rows of keys that are not in the call."""
+        """Raise if the results change when the query also receives the state rows of keys that are not in the call."""
         spec = self.query.spec
-        if self._has_warned or not spec.states or not self._may_rerun_query:
+        if not spec.states or not self._may_rerun_query:
             return
 
         counts = {name: min(CHECKED_ROWS, sum(map(len, tables))) for name, tables in call.rows.items()}
@@ -306,7 +305,7 @@ class BatchingCheck:
             return
 
         def compare() -> str | None:
-            """Return a warning if the results depend on hidden state rows, that is, those of keys outside the call."""
+            """Return an error if the results depend on hidden state rows, that is, those of keys outside the call."""
             sample = _sampled(spec, call)
             visible_rows, with_hidden = state_store.with_hidden_rows(sample, empty_inputs, _HIDDEN_ROWS)
             hidden_states = [name for name in visible_rows if len(visible_rows[name]) < len(with_hidden[name])]
@@ -326,20 +325,22 @@ class BatchingCheck:
         # There is nothing to check while every state is empty.
         if any(map(len, state_store.rows.values())):
             self._passed_with_hidden |= Counter(counts)
-            self._warn(compare)
+            self._verify(compare)
 
-    def _warn(self, compare: Callable[[], str | None]) -> None:
-        """Run a comparison, and warn if it reports a problem or fails."""
+    def _verify(self, compare: Callable[[], str | None]) -> None:
+        """Run a comparison, and raise if it finds different results."""
+        advice = "If that is intended, pass check=False to run or start, or --no-check to strandline run"
         try:
-            message = compare()
+            problem = compare()
         except Warning:
             raise
-        except Exception as error:  # only the real call may fail the pipeline
+        except Exception as error:  # this does not show that the real call's result is wrong
             message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
-        self._has_warned = message is not None
-        if message is not None:
-            advice = "pass check=False to run or start, or --no-check to strandline run"
-            warnings.warn(f"{message}. If that is intended, {advice}", stacklevel=1)
+            warnings.warn(f"{message}. {advice}", stacklevel=1)
+            self._may_rerun_query = False
+            return
+        if problem is not None:
+            raise PipelineError(f"{problem}. {advice}")
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:

@@ -11,7 +11,7 @@ import pytest
 
 import strandline as sl
 from strandline._jobs import service
-from support.pipelines import pipeline, send
+from support.pipelines import pipeline, send, written
 from support.waiting import until
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -123,17 +123,17 @@ def test_each_column_and_struct_field_has_its_own_tolerance() -> None:
         job.apply({"events": pa.table({"n": range(20)})}, frame="pyarrow")
 
 
-def test_later_runs_call_a_sampling_model_once(cluster: sl.Cluster) -> None:
-    model = SamplingModel()
+@pytest.mark.parametrize("query", ["SELECT max(ts) AS ts FROM events", SamplingModel()], ids=["sql", "function"])
+def test_every_run_raises_before_it_commits_a_wrong_result(cluster: sl.Cluster, query: Any) -> None:
     send(cluster, range(4))
-    with pytest.warns(UserWarning, match="pass check=False"):
-        pipeline(cluster, model, window=None).run(until="latest")
-    model.calls = 0
+    job = pipeline(cluster, query, window=None)
 
-    send(cluster, range(4, 100))
-    pipeline(cluster, model, window=None).run(until="latest")
+    for _ in range(2):
+        with pytest.raises(sl.PipelineError, match=r"would depend on timing.* pass check=False"):
+            job.run(until="latest")
+        assert written(cluster) == []
 
-    assert model.calls == 1
+    assert job.run(until="latest", check=False).read == 4
 
 
 def test_run_and_start_can_disable_the_check(cluster: sl.Cluster) -> None:
@@ -150,7 +150,7 @@ def test_run_and_start_can_disable_the_check(cluster: sl.Cluster) -> None:
     assert model.calls == 2
 
     send(cluster, range(8, 12))
-    with pytest.warns(UserWarning, match="different values of 'ts'"):
+    with pytest.raises(sl.PipelineError, match="different values of 'ts'"):
         job.run(until="latest")
 
 
@@ -168,7 +168,7 @@ total = client.view("total", "SELECT count(*) AS records FROM events")
 
 
 def test_run_command_can_disable_the_check(
-    cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.syspath_prepend(tmp_path)
     file = tmp_path / "jobs.py"
@@ -180,5 +180,5 @@ def test_run_command_can_disable_the_check(
         assert service.main([*arguments, "--no-check"]) == 0
 
         producer.send_table("events", pa.table({"n": range(4)}))
-        with pytest.warns(UserWarning, match="--no-check to strandline run"):
-            assert service.main(arguments) == 0
+        assert service.main(arguments) == 1
+        assert "--no-check to strandline run" in capsys.readouterr().err

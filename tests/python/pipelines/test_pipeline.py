@@ -12,6 +12,7 @@ from urllib.request import urlopen
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
@@ -65,7 +66,12 @@ def test_windows_table_includes_empty_windows(cluster: sl.Cluster) -> None:
 @pytest.mark.filterwarnings("ignore:the query of pipeline .* would depend on timing")
 def test_a_function_can_write_several_topics(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
-    run(cluster, lambda events: {"out": copy(events)[:1], "rest": copy(events)[1:]}, window=None, output=None)
+
+    def split(events: Any) -> Any:
+        is_first = pc.equal(events["ts"], 1)
+        return {"out": copy(events).filter(is_first), "rest": copy(events).filter(pc.invert(is_first))}
+
+    run(cluster, split, window=None, output=None)
     assert (written(cluster), written(cluster, "rest")) == ([1], [2])
 
 

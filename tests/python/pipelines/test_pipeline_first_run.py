@@ -134,7 +134,6 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("query", "rows", "options", "message"),
     [
-        ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], {}, "group by window_start"),
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
         ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
         ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "to read them as seconds"),
@@ -151,9 +150,24 @@ def test_a_run_warns_of_a_likely_mistake(
         pipeline(cluster, query, inputs=INFERRED, **options).run(until="latest")
 
 
-def test_aggregate_without_window_warns_with_single_row_batches(cluster: sl.Cluster) -> None:
+@pytest.mark.parametrize(
+    ("query", "rows", "message"),
+    [
+        ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], "group by window_start"),
+    ],
+)
+def test_a_run_raises_instead_of_writing_a_wrong_result(
+    cluster: sl.Cluster, query: str, rows: Any, message: str
+) -> None:
+    put(cluster, *rows)
+    with pytest.raises(sl.PipelineError, match=message):
+        pipeline(cluster, query, inputs=INFERRED).run(until="latest")
+    assert cluster.topic("out").record_count == 0
+
+
+def test_aggregate_without_window_raises_with_single_row_batches(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
-    with pytest.warns(UserWarning, match="aggregates need a window"):
+    with pytest.raises(sl.PipelineError, match="aggregates need a window"):
         run(cluster, "SELECT count(*) AS ts FROM events", window=None, batch_rows=1)
 
 

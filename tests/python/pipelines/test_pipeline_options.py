@@ -245,7 +245,7 @@ def test_values_duckdb_exports_incorrectly_are_rejected_at_any_depth(shape: str)
 def test_nested_sums_are_written_as_protobuf(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     query = "SELECT {'n': sum(ts)} AS s, [sum(ts)] AS l, map {'k': sum(ts)} AS m FROM events"
-    pipeline(cluster, query, window=None, value_format="protobuf").run(until="latest")
+    pipeline(cluster, query, window=None, value_format="protobuf").run(until="latest", check=False)
     found = cluster.topic("out").scan(value_format="schema", columns=["s", "l", "m"]).to_pyarrow()
     assert found.to_pylist() == [{"s": {"n": 3}, "l": [3], "m": [("k", 3)]}]
 

@@ -4,7 +4,6 @@ import datetime as dt
 import math
 import pickle
 import random
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from decimal import Decimal
@@ -346,7 +345,7 @@ def test_status_names_the_partition_the_pipeline_waits_for(own: sl.Cluster, capl
 @pytest.mark.matrix
 @pytest.mark.parametrize("key", ["id", "who"])
 @pytest.mark.parametrize("has_users_first", [False, True])
-def test_run_warns_if_lookup_by_key_hides_state_rows_from_the_query(
+def test_run_raises_if_lookup_by_key_hides_state_rows_from_the_query(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], key: str, has_users_first: bool
 ) -> None:
     users, orders = new_topic(retention_ms=-1), new_topic()
@@ -362,16 +361,17 @@ def test_run_warns_if_lookup_by_key_hides_state_rows_from_the_query(
         known: sl.state(key=key, schema={key: pa.int64(), "name": pa.string()}),
     }
     pipeline = cluster.pipeline(users.name, query, inputs=inputs)
-    with cluster.producer() as producer, warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UserWarning)
+    with cluster.producer() as producer:
         producer.send_table(users, [{"id": n, "name": f"user {n}", "at": 1} for n in range(5)], timestamp="at")
         if has_users_first:
             pipeline.run(until="latest")
         producer.send_table(orders, [{"id": 100 + n, "buyer": n % 5} for n in range(20)])
-        pipeline.run(until="latest")
-    assert ["only the state rows for its own keys" in str(warning.message) for warning in caught] == [True] * (
-        key == "id"
-    )
+
+    if key == "id":
+        with pytest.raises(sl.PipelineError, match="only the state rows for its own keys"):
+            pipeline.run(until="latest")
+    else:
+        assert pipeline.run(until="latest").written == 20
 
 
 def test_error_for_lag_function_suggests_sl_state(cluster: sl.Cluster, topic: sl.Topic) -> None:
