@@ -373,9 +373,10 @@ class Pipeline(BaseJob[PipelineStatus]):
         if a row belongs to a window that an earlier run has closed.
     idle : float, str, timedelta or None, default "30s"
         How long to wait for a partition that has no new records before closing windows without it.
-    start : position, default "earliest"
+    start : position, optional
         Where to start if there is no checkpoint. Records before this position are skipped, even if they arrive after
-        the run starts. When windows use record timestamps, a start time is rounded down to a window boundary.
+        the run starts. When windows use record timestamps, a start time is rounded down to a window boundary. By
+        default, a new pipeline starts at the earliest records, and raises if an output topic already contains records.
     batch_rows : int, default 250000
         The maximum number of rows per micro-batch.
     memory : int or str, default "2GiB"
@@ -405,7 +406,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         zone: str | ZoneInfo | None = None,
         lateness: Duration | None = None,
         idle: Duration | None = "30s",
-        start: Position = "earliest",
+        start: Position | None = None,
         batch_rows: int = 250_000,
         memory: Size = 2 << 30,
     ) -> None:
@@ -431,7 +432,8 @@ class Pipeline(BaseJob[PipelineStatus]):
             lateness=0 if lateness is None else millis("lateness", lateness),
             accepts_any_order=window is not None and lateness is None,
             idle=None if idle is None else millis("idle", idle),
-            start=start,
+            start="earliest" if start is None else start,
+            has_explicit_start=start is not None,
             batch_rows=int(batch_rows),
             memory=convert.size("memory", memory),
         )

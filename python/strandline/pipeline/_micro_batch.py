@@ -390,6 +390,7 @@ class MicroBatchLoop:
             "ranks": self.merge.state(),
             "origin": self.origin,
             "checked": self.calls.batching_check.state(),
+            "empty_outputs": self.outputs.empty_outputs,
             "keys": self.calls.key_forms,
             "changelogs": {topic: changelog.state() for topic, changelog in self.changelogs.items()},
         }

@@ -5,11 +5,10 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.topics import exists
 from strandline.pipeline import _topics as topics
+from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._watermarks import WatermarkRecord
-from strandline.scan import Committed
 
 if TYPE_CHECKING:
     from strandline.pipeline._context import PipelineContext
@@ -37,10 +36,11 @@ class OutputTopics:
         self._marks_by_topic: dict[str, WatermarkRecord | None] = {}
         self._checked_at: dict[str, float] = {}
 
-        # A first run that reads existing records may duplicate output that is already in the output topics.
-        start = context.spec.start
-        is_from_latest = isinstance(start, str) and start == "latest"
-        self._may_duplicate = saved is None and not is_from_latest and not isinstance(start, Committed)
+        # A new pipeline could duplicate results that are already in its outputs. A start position or a reset accepts
+        # that. The list is checkpointed, because a function can name another output in any call.
+        self.empty_outputs: list[str] | None = None
+        if not context.spec.has_explicit_start:
+            self.empty_outputs = [] if saved is None else saved.get("empty_outputs")
         self._is_resumed = saved is not None and "windows" in saved and saved.get("origin") is None
 
     @property
@@ -85,14 +85,25 @@ class OutputTopics:
             LOG.warning("%s found that its output topic %s was deleted. %s", context.reporter.title, topic, effect)
         return self._marks_by_topic[topic]
 
+    def _would_duplicate(self, topic: str) -> PipelineError:
+        problem = f"topic {topic} already contains records that it has not written, so results could be duplicated"
+        advice = (
+            'use an empty output topic, or define the pipeline with start= to append: "earliest" for all input '
+            'records, "latest" for new ones, or strandline.committed("OLD_NAME") to continue after a rename'
+        )
+        return PipelineError(f"pipeline {self._context.spec.name!r} has stopped, because {problem}: {advice}")
+
     def _open_new(self, topic: str, saved: WatermarkRecord | None) -> None:
         context = self._context
         mark = self._marks_by_topic[topic] = topics.open_output(self._writer, topic, saved)
         context.run_state.output_topics = list(self._marks_by_topic)
 
-        is_unused = mark is not None and not any(mark.ends)
-        if self._may_duplicate and not is_unused and topics.has_records(context.client, topic):
-            problem = f"has no checkpoint, and appends to topic {topic}, which already contains records"
-            context.reporter.log_once(f"existing {topic}", f"{problem}. {AFTER_RENAME}")
+        if self.empty_outputs is not None and topic not in self.empty_outputs:
+            # The watermark record has the topic's end offsets, which saves a request for a new topic.
+            is_unused = mark is not None and not any(mark.ends)
+            if not is_unused and topics.has_records(context.client, topic):
+                raise self._would_duplicate(topic)
+            self.empty_outputs.append(topic)
+
         if not self._is_resumed:
             self._writer.recreated.discard(topic)

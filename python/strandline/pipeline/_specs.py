@@ -181,6 +181,7 @@ class Spec:
     # Whether the pipeline has a window but no `lateness` argument, in which case `lateness` is 0. A run then reads its
     # whole input before it closes a window, and never omits a row.
     accepts_any_order: bool = False
+    has_explicit_start: bool = False
     keep_key: bool = True
     states: dict[str, State] = field(default_factory=dict)
     tombstones: str | Mapping[str, str] | None = None

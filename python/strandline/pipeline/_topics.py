@@ -29,12 +29,19 @@ _WATERMARK_CONFIGS = TopicConfigs(COMPACTED, tuning={"segment.bytes": str(1 << 2
 
 
 def has_records(client: Connected, topic: str) -> bool:
-    """Return whether a topic exists and its log is not empty."""
+    """Return whether a topic exists and contains a committed record."""
     try:
-        log = client.topic(topic).scan(columns=["offset"], isolation_level="read_uncommitted")
+        log = client.topic(topic).scan(columns=["offset"])
     except errors.UnknownTopicOrPartitionError:
         return False
-    return any(first < end for first, end in log._ranges.values())
+    if all(first >= end for first, end in log._ranges.values()):
+        return False
+
+    try:
+        return log.limit(1).count() > 0
+    except errors.TopicAuthorizationFailedError:
+        # Without READ permission, aborted records cannot be told from committed ones.
+        return True
 
 
 def retention_of(client: Connected, topic: str) -> int | None:

@@ -48,6 +48,8 @@ class PipelineState(State, total=False):
     keys: dict[str, str]
     changelogs: dict[str, dict[str, Any]]
     outputs: dict[str, dict[str, Any]]
+    # The outputs that had no records when the pipeline opened them, or `None` if it may append to any topic.
+    empty_outputs: list[str] | None
     # Written only by a reset: the next start position (a time or offsets), and the pipeline's past output topics.
     start: int
     starts: dict[str, dict[str, int]]

@@ -154,8 +154,9 @@ class Sink(BaseJob[PipelineStatus]):
     errors : {"raise", "reject"}, default "raise"
         Whether an invalid record in a topic stops the sink, or is written to the table
         `strandline_rejected`.
-    start : position, default "earliest"
-        Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+    start : position, optional
+        Where the first run starts in a topic: "earliest", "latest", a time, or offsets. By default, it starts at the
+        earliest records, and a sink without `key` raises if the table already contains rows.
     batch_rows : int, default 250000
         The maximum number of offsets to read per transaction. This limit does not apply to a view or captured table,
         whose checkpoints are never split across transactions.
@@ -178,7 +179,7 @@ class Sink(BaseJob[PipelineStatus]):
         schema: ReadSchema | None = None,
         key_schema: ReadSchema | None = None,
         errors: Literal["raise", "reject"] = "raise",
-        start: Position = "earliest",
+        start: Position | None = None,
         batch_rows: int = 250_000,
     ) -> None:
         """Validate the arguments without sending a request."""
@@ -210,7 +211,8 @@ class Sink(BaseJob[PipelineStatus]):
             key_format=canonical(key_format),
             value_format=canonical(value_format),
             errors=errors,
-            start=start,
+            start="earliest" if start is None else start,
+            has_explicit_start=start is not None,
             batch_rows=int(batch_rows),
         )
         self._given_client = client

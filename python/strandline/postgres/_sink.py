@@ -20,7 +20,7 @@ from strandline.postgres._preflight import check_permissions
 from strandline.postgres._sink_context import SinkContext
 from strandline.postgres._sink_state import Checkpoint, Saved
 from strandline.postgres._sink_table import TableMicroBatchLoop, bookmark_of
-from strandline.postgres._sink_topic import TopicMicroBatchLoop, describe_target
+from strandline.postgres._sink_topic import TopicMicroBatchLoop, describe_target, has_visible_rows
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -182,6 +182,8 @@ class SinkRunner(DatabaseRunner):
                 deleted_rows = 0
                 if clear and (target := targets.describe_all(db, self.spec)) is not None:
                     deleted_rows = self._clear_target(db, target, saved)
+                if first_checkpoint is None and saved is not None and not clear and self._must_allow_appending(db):
+                    first_checkpoint = self._context.first_checkpoint()
                 if first_checkpoint is not None:
                     states.create_tables(db, schema)
                     # The checkpoint has no owner until the next run claims it.
@@ -195,6 +197,13 @@ class SinkRunner(DatabaseRunner):
             advice = "If another writer added some of them, restore those from a database backup"
             self.log_once("cleared", f"{problem}. {advice}")
         self.note_reset()
+
+    def _must_allow_appending(self, db: Connection) -> bool:
+        """Return whether a run without a checkpoint would raise because of the rows that a reset keeps."""
+        if self.spec.key or self.spec.has_explicit_start or self._is_table() is not False:
+            return False
+        target = targets.describe_all(db, self.spec)
+        return target is not None and has_visible_rows(db, target)
 
     def _clear_target(self, db: Connection, target: Target, saved: Saved | None) -> int:
         """Delete the rows that a replica wrote. A topic sink does not track its rows, so delete all of them.

@@ -15,7 +15,6 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs.display import newest_rows
-from strandline._jobs.identity import AFTER_RENAME
 from strandline._jobs.origins import failovers_in
 from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import RECORD_COLUMNS
@@ -118,6 +117,12 @@ def describe_target(context: SinkContext, db: Connection) -> Target:
     raise PipelineError(f"table {spec.table} of {context.reporter.title} does not exist: complete and run {statement}")
 
 
+def has_visible_rows(db: Connection, target: Target) -> bool:
+    """Return whether a table contains rows. A role that may only insert cannot tell."""
+    is_readable = one(db, "SELECT has_table_privilege($1::oid, 'SELECT')", target.oid)
+    return bool(is_readable) and not replicas.is_empty(db, target)
+
+
 class TopicMicroBatchLoop:
     """The micro-batch loop for one database connection."""
 
@@ -143,8 +148,8 @@ class TopicMicroBatchLoop:
 
         if saved is not None:
             context.claim.check_table(self._db, self._target, saved)
-        elif not context.spec.key:
-            self._warn_of_existing_rows()
+        elif not context.spec.key and not context.spec.has_explicit_start:
+            self._require_empty_table()
 
         cursor = self._cursor = context.new_cursor(checkpoint.topic_id)
         cursor.lineage.check_failovers(context.job, f"table {context.spec.table}", failovers_in(checkpoint.topic_id))
@@ -156,11 +161,11 @@ class TopicMicroBatchLoop:
         replicas.forget(self._db, self._target.schema, context.name)
         return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
 
-    def _warn_of_existing_rows(self) -> None:
-        is_readable = one(self._db, "SELECT has_table_privilege($1::oid, 'SELECT')", self._target.oid)
-        if is_readable and not replicas.is_empty(self._db, self._target):
-            problem = f"has no checkpoint, and appends to table {self._context.spec.table}, which already contains rows"
-            self._context.reporter.log_once("existing rows", f"{problem}. {AFTER_RENAME}")
+    def _require_empty_table(self) -> None:
+        if has_visible_rows(self._db, self._target):
+            problem = f"has no checkpoint, and table {self._context.spec.table} already contains rows"
+            advice = 'empty the table, pass key= to upsert, or pass start="earliest" or start="latest" to append to it'
+            raise PipelineError(f"{self._context.reporter.title} {problem}, which it could duplicate: {advice}")
 
     def run(self, arrivals: Arrivals) -> None:
         """Write micro-batches until the run is stopped, or has reached `until`."""

@@ -31,6 +31,7 @@ class SinkSpec:
     value_format: str
     errors: str
     start: Any
+    has_explicit_start: bool
     batch_rows: int
 
     def __post_init__(self) -> None:

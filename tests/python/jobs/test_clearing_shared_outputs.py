@@ -114,7 +114,7 @@ def test_an_export_never_suggests_clearing_a_shared_table(
 def test_a_pipeline_warns_of_another_producers_records(caplog: pytest.LogCaptureFixture, moment: str) -> None:
     with sl.Cluster() as cluster, cluster.producer() as producer:
         producer.send("orders", {"n": 1}).result()
-        pipeline = cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out")
+        pipeline = cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out", start="earliest")
         if moment == "before":
             producer.send("out", {"n": 0}).result()
         pipeline.run(until="latest")
@@ -140,8 +140,8 @@ def test_a_sink_protects_the_rows_that_a_table_had_before(db: Database, caplog: 
     db("CREATE TABLE copy AS SELECT 0 AS n")
     with sl.Cluster() as cluster:
         cluster.producer().send("orders", {"n": 1}).result()
+        cluster.sink("copy", "orders", db.url, table="copy", start="earliest").run(until="latest")
         sink = cluster.sink("copy", "orders", db.url, table="copy")
-        sink.run(until="latest")
 
         cluster.topic("orders").delete()
         cluster.producer().send("orders", {"n": 2}).result()

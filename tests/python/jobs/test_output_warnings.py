@@ -1,10 +1,14 @@
-"""A job warns before its output becomes incomplete or duplicated."""
+"""A job raises or warns before its output becomes incomplete or duplicated."""
 
 from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any
 
+import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.pipelines import CrashError, written
 from support.postgres import postgres
 
 
@@ -15,22 +19,51 @@ def cluster() -> Iterator[sl.Cluster]:
         yield cluster
 
 
-def test_a_renamed_pipeline_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    for name in ("old", "old", "new", "new"):
-        cluster.pipeline(name, "SELECT n FROM orders", inputs="orders", output="out").run(until="latest")
-    [warning] = [message for message in caplog.messages if "already contains records" in message]
-    assert warning.startswith("pipeline 'new'")
+@pytest.mark.parametrize("is_declared", [True, False], ids=["declared output", "output named by the function"])
+def test_a_renamed_pipeline_raises_unless_it_has_a_start(cluster: sl.Cluster, is_declared: bool) -> None:
+    def copy(orders: pa.Table) -> dict[str, pa.Table]:
+        return {"out": orders.select(["n"])}
+
+    def run(name: str, **options: Any) -> None:
+        output = "out" if is_declared else None
+        cluster.pipeline(name, copy, inputs="orders", output=output, **options).run(until="latest")
+
+    run("old")
+    cluster.producer().send("orders", {"n": 2}).result()
+    run("old")
+    for _ in range(2):
+        with pytest.raises(sl.PipelineError, match=r"topic out already contains records .* start="):
+            run("new")
+    assert written(cluster, column="n") == [1, 2]
+
+    run("continued", start=sl.committed("old"))
+    assert written(cluster, column="n") == [1, 2]
+    run("new", start="earliest")
+    assert written(cluster, column="n") == [1, 2, 1, 2]
+
+
+def test_aborted_records_do_not_fill_an_output(cluster: sl.Cluster) -> None:
+    with cluster.producer(transactional_id="crashed") as producer, suppress(CrashError), producer.transaction():
+        producer.send("out", {"n": 0}).result()
+        raise CrashError
+
+    cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out").run(until="latest")
+    assert written(cluster, column="n") == [1]
 
 
 @pytest.mark.peer
-def test_a_renamed_sink_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_renamed_sink_raises_unless_it_has_a_start(cluster: sl.Cluster) -> None:
     with postgres() as server:
         db = server.database()
         db("CREATE TABLE copy (n int)")
-        for name in ("old", "old", "new", "new"):
-            cluster.sink(name, "orders", db.url, table="copy").run(until="latest")
-    [warning] = [message for message in caplog.messages if "already contains rows" in message]
-    assert warning.startswith("sink 'new'")
+        for _ in range(2):
+            cluster.sink("old", "orders", db.url, table="copy").run(until="latest")
+            with pytest.raises(sl.PipelineError, match=r'table copy already contains rows.* start="earliest"'):
+                cluster.sink("new", "orders", db.url, table="copy").run(until="latest")
+        assert db("SELECT n FROM copy") == [(1,)]
+
+        cluster.sink("new", "orders", db.url, table="copy", start="earliest").run(until="latest")
+        assert db("SELECT n FROM copy") == [(1,), (1,)]
 
 
 def test_a_pipeline_warns_of_a_deleted_output(

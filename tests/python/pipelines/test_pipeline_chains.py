@@ -89,7 +89,8 @@ def test_a_reader_does_not_wait_for_a_pipeline_that_was_replaced(cluster: sl.Clu
     downstream(cluster).run(until="latest")
     send(cluster, [2500, 3500], topic="out" if successor == "producer" else "other")
     if successor == "pipeline":
-        cluster.pipeline("new", "SELECT ts FROM other", inputs=sl.rows("other", time="ts"), output="out").run("latest")
+        inputs = sl.rows("other", time="ts")
+        cluster.pipeline("new", "SELECT ts FROM other", inputs=inputs, output="out", start="earliest").run("latest")
     downstream(cluster).run(until="latest")
     assert written(cluster, "end") == [100, 1500, 2500]
 
