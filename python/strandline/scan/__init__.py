@@ -285,7 +285,7 @@ class Scan(ScanConversions):
 
         This method commits the whole scan, whether or not you have read it. A `with` block commits only
         what the program has received, and nothing if the block raises an exception or a read fails. If the block
-        reads none of its rows, it warns and commits them, or raises if the scan is strict.
+        reads none of its rows, it raises `InvalidRequestError`.
 
         If another run has moved the group since the scan was created, this method warns, and keeps any
         later offsets. Brokers expire a group's offsets after `offsets.retention.minutes` (one week by

@@ -59,7 +59,7 @@ def read_attempt(scan: NativeScan) -> Iterator[None]:
 def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
     """Commit the offsets of the received rows when a `with` block exits, or warn if that is not possible."""
     if scan.is_unread:
-        _report_unread(scan)
+        _require_no_rows(scan)
 
     # Commit everything if no row is outstanding, and otherwise up to the last row that `to_batches` yielded.
     if not _has_rows(scan, scan.unreceived(has_forked)):
@@ -83,8 +83,8 @@ def commit_received(scan: NativeScan, *, has_forked: bool) -> None:
         )
 
 
-def _report_unread(scan: NativeScan) -> None:
-    """Warn, or raise if the scan is strict, if the scan has rows that are about to be committed unread."""
+def _require_no_rows(scan: NativeScan) -> None:
+    """Raise if the scan has rows, which would be committed unread."""
     if not _has_rows(scan, scan.ranges):
         return
 
@@ -93,15 +93,9 @@ def _report_unread(scan: NativeScan) -> None:
         "commit() inside the block; to keep them for the next run, enter the with block only if you will read them, "
         "and run lazy queries inside it"
     )
-    if scan.is_strict:
-        raise InvalidRequestError(
-            f"nothing was committed for group {scan.group_id}, because the block read none of the rows of its scan of "
-            f"{scan.topic}: {advice}"
-        )
-    warnings.warn(
-        f"group {scan.group_id} commits its scan of {scan.topic} although the block read none of the rows, so later "
-        f"runs skip them: {advice}",
-        stacklevel=4,
+    raise InvalidRequestError(
+        f"nothing was committed for group {scan.group_id}, because the block read none of the rows of its scan of "
+        f"{scan.topic}: {advice}"
     )
 
 

@@ -112,16 +112,16 @@ NO_READS: dict[str, Callable[[sl.Scan], object]] = {
 
 @pytest.mark.parametrize("use", NO_READS)
 def test_unread_rows_are_not_committed_silently(trips: sl.Topic, use: str) -> None:
-    with pytest.raises(ValueError, match="read none of the rows"), new_rows(trips, strict=True) as new:
+    with pytest.raises(ValueError, match=r"read none of the rows.*commit\(\)"), new_rows(trips) as new:
         NO_READS[use](new)
     assert new_rows(trips).count() == 30
 
-    with pytest.warns(UserWarning, match=r"read none of the rows.*commit\(\)") as caught, new_rows(trips) as new:
+    with new_rows(trips) as new:
         NO_READS[use](new)
-    assert caught[0].filename == __file__
+        new.commit()
     assert new_rows(trips).count() == 0
 
-    with new_rows(trips, strict=True) as new:
+    with new_rows(trips) as new:
         NO_READS[use](new)
 
 
