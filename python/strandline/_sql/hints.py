@@ -1,8 +1,7 @@
-"""Warnings for queries that compare times as strings, and hints for missing-column and type errors."""
+"""Errors for queries that compare times as strings, and hints for missing-column and type errors."""
 
 from __future__ import annotations
 
-import warnings
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -39,13 +38,13 @@ Name = syntax.Name
 _Scope = tuple[int, ...]
 
 
-def warn_of_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[NativeScan]) -> None:
-    """Warn about each column that stores times as strings and that the query compares with a string literal."""
+def reject_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[NativeScan]) -> None:
+    """Raise if the query compares a column that stores times as strings with a string literal."""
     values = params.values() if isinstance(params, Mapping) else params or ()
     compared = compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
     for scan in scans:
         for column in unparsed_dates(scan, compared):
-            warnings.warn(compared_as_text(column, scan.topic), stacklevel=3)
+            raise ValueError(compared_as_text(column, scan.topic))
 
 
 class _Alias(NamedTuple):
@@ -153,10 +152,11 @@ def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
 
 
 def compared_as_text(column: str, topic: str) -> str:
-    """Return the warning for a column of time strings that a query compares with a string."""
+    """Return the error message for a column of time strings that a query compares with a string."""
     return (
-        f"{column} of topic {topic} stores times as text, so the query compares them as strings: "
-        "read it with parse_dates=True, or cast it in the query"
+        f"{column} of topic {topic} stores times as text, so the query would compare them as strings: "
+        f"read the topic with parse_dates=True (--parse-dates on the command line), or write {column}::VARCHAR to "
+        "compare strings"
     )
 
 

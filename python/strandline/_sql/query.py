@@ -85,7 +85,7 @@ def sql(
             tables[key] = job_tables.relation(connection, client, job_table, read.columns)
 
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
-        hints.warn_of_times_as_text(duckdb, query, params, scans.values())
+        hints.reject_times_as_text(duckdb, query, params, scans.values())
 
         pushdown = Pushdown(duckdb, connection, read, params, limit)
         narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}

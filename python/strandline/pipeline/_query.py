@@ -6,7 +6,6 @@ import inspect
 import logging
 import re
 import sys
-import warnings
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
@@ -499,28 +498,28 @@ class Query:
     def _select(self, topic: str, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
         for name, table in inputs.items():
             self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
-        self._warn_of_times_as_text(query, inputs)
+        self._reject_times_as_text(query, inputs)
         if (result := self._connection.sql(query)) is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         self.sql_types[topic] = dict(zip(result.columns, result.types, strict=True))
         return relation_to_table(result, self.spec.inferred_format(topic) == "protobuf")
 
-    def _warn_of_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
-        """Warn once per inferred JSON field that holds dates as strings and that the query compares with a string."""
+    def _reject_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
+        """Raise if the query compares an inferred JSON field that holds dates as strings with a string."""
         if query not in self._unchecked_comparisons:
             self._unchecked_comparisons[query] = hints.compared_with_text(sys.modules["duckdb"], query)
 
         for name in [*self.spec.rows, *self.spec.tables]:
             source = self.spec.rows.get(name) or self.spec.tables[name]
             is_json = source.options["value_format"] in (None, "auto", "json")
-            if not is_json or source.options["schema"] is not None or source.options["parse_dates"]:
+            if not is_json or source.options["schema"] is not None:
                 continue
             for compared in sorted(self._unchecked_comparisons[query]):
                 cells = _column_at(inputs[name], compared)
                 if cells is not None and cells.null_count < len(cells):
-                    self._unchecked_comparisons[query].remove(compared)
                     if as_dates(cells.drop_null()[:1000]) is not None:
-                        warnings.warn(hints.compared_as_text(".".join(compared), source.topic), stacklevel=1)
+                        raise PipelineError(hints.compared_as_text(".".join(compared), source.topic))
+                    self._unchecked_comparisons[query].remove(compared)
 
     def _sort_result(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by time, so that the row order does not depend on the number of windows per call."""

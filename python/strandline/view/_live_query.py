@@ -194,7 +194,7 @@ class LiveQuery:
             self._define_input(name, table.query())
             names.publish(self.database.connection, name, self.inputs)
             if isinstance(table.source, TopicSource):
-                hints.warn_of_times_as_text(duckdb, self.spec.text, self.spec.params, [table.source.shape])
+                hints.reject_times_as_text(duckdb, self.spec.text, self.spec.params, [table.source.shape])
 
     def _define_input(self, name: Name, query: str) -> None:
         if self._definitions.get(name) != query:

@@ -102,7 +102,9 @@ def test_every_entry_point_supports_parse_dates(
         producer.send(empty, {"day": "2026-03-02"}).result()
         assert next(stream)["day"].type == pa.date32()
     inputs = {"sales": sl.rows(sales, parse_dates=True)}
-    pipeline = cluster.pipeline(sales.name, f"SELECT kind FROM sales WHERE {SECOND_DAY}", inputs=inputs, output=empty)
+    pipeline = cluster.pipeline(
+        sales.name, f"SELECT kind FROM sales WHERE {SECOND_DAY}", inputs=inputs, output=empty, start="earliest"
+    )
     assert pipeline.run(until="latest").written == 24
     assert len(pipeline.apply({"sales": pa.table({"day": ["2026-03-02T00:00:00"], "kind": ["tea"]})})) == 1
 
@@ -134,12 +136,11 @@ def test_every_entry_point_supports_parse_dates(
         ("CREATE TABLE some_days AS FROM t WHERE day = '2026-03-02'; FROM some_days", None),
     ],
 )
-def test_comparing_unparsed_dates_with_strings_warns(
+def test_comparing_unparsed_dates_with_strings_raises(
     cluster: sl.Cluster, sales: sl.Topic, query: str, params: Any
 ) -> None:
-    with pytest.warns(UserWarning, match=r"(day|meta\.seen) of topic .* parse_dates=True") as caught:
+    with pytest.raises(ValueError, match=r"(day|meta\.seen) of topic .* parse_dates=True"):
         cluster.sql(query, params=params, t=sales)
-    assert [warning.filename for warning in caught] == [__file__]
 
 
 @pytest.mark.parametrize(
@@ -149,17 +150,30 @@ def test_comparing_unparsed_dates_with_strings_warns(
         "FROM t WHERE day::TIMESTAMP = '2026-03-02' OR '2026-03-02' = CAST(day AS DATE)",
         "FROM t WHERE day = DATE '2026-03-02' OR day = '2026-03-02'::DATE OR day LIKE '2026-03%'",
         "WITH typed AS (SELECT day::DATE AS day FROM t) FROM typed WHERE day = '2026-03-02'",
+        "FROM t WHERE day::VARCHAR > '2026-03-02'",
         "FROM t -- WHERE day = '2026-03-02'",
     ],
 )
-def test_other_comparisons_do_not_warn(cluster: sl.Cluster, sales: sl.Topic, query: str) -> None:
+def test_other_comparisons_are_accepted(cluster: sl.Cluster, sales: sl.Topic, query: str) -> None:
     assert len(cluster.sql(query, t=sales)) > 0
 
 
-def test_pipeline_comparing_unparsed_dates_warns(cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic) -> None:
+@pytest.mark.parametrize("parse_dates", [False, ["meta.seen"]])
+def test_pipeline_comparing_unparsed_dates_raises(
+    cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic, parse_dates: Any
+) -> None:
     query = f"SELECT kind FROM sales WHERE {SECOND_DAY}"
-    with pytest.warns(UserWarning, match="day of topic .* parse_dates=True"):
-        cluster.pipeline(topic.name, query, inputs={"sales": sales}, output=topic).run(until="latest")
+    inputs = {"sales": sl.rows(sales, parse_dates=parse_dates)}
+    with pytest.raises(sl.PipelineError, match=r"day of topic .* parse_dates=True"):
+        cluster.pipeline(topic.name, query, inputs=inputs, output=topic).run(until="latest")
+    assert topic.record_count == 0
+
+
+def test_view_comparing_unparsed_dates_raises(cluster: sl.Cluster, sales: sl.Topic) -> None:
+    query = f'SELECT count(*) AS n FROM "{sales.name}" WHERE {SECOND_DAY}'
+    with pytest.raises(sl.JobError, match=r"day of topic .* parse_dates=True"):
+        cluster.view(f"{sales.name}-count", query).run(until="latest")
+    assert cluster.view(f"{sales.name}-count", query, parse_dates=True).run(until="latest").written == 1
 
 
 def test_date_function_on_string_suggests_parse_dates(cluster: sl.Cluster, sales: sl.Topic) -> None:
