@@ -72,6 +72,7 @@ def sql(
         topics = resolved.topics
         tables = resolved.keyword_tables | _scans(topics, start, end, options)
         referenced_columns = syntax.column_names(duckdb, query, read)
+        references = {name: syntax.references_to(duckdb, query, read, name) for name in tables}
         for key, table in tables.items():
             if isinstance(table, Scan):
                 is_topic = key in topics
@@ -80,7 +81,7 @@ def sql(
                     if is_topic
                     else query_columns.headers_of_given_scan(key, resolved, read, referenced_columns)
                 )
-                tables[key] = _with_query_columns(table, referenced_columns, headers)
+                tables[key] = _with_query_columns(table, referenced_columns, headers, references[key])
         for key, job_table in resolved.job_tables.items():
             tables[key] = job_tables.relation(connection, client, job_table, read.columns)
 
@@ -93,13 +94,15 @@ def sql(
         if read.columns is not None or narrowed != scans:
             with suppress(duckdb.BinderException):
                 narrowed_tables = {name: Scan(scan) for name, scan in narrowed.items()}
-                return _relation(connection, query, tables | narrowed_tables, read.columns, referenced_columns, params)
+                return _relation(
+                    connection, query, tables | narrowed_tables, read.columns, referenced_columns, references, params
+                )
 
         try:
             # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
             # name suggests a match.
             all_columns = None
-            return _relation(connection, query, tables, all_columns, referenced_columns, params)
+            return _relation(connection, query, tables, all_columns, referenced_columns, references, params)
         except duckdb.BinderException as error:
             auto_scans = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
             advice = dict.fromkeys(hints.for_binding(duckdb, query, read, list(scans.values()), auto_scans, options))
@@ -220,26 +223,30 @@ def _relation(
     query: str,
     tables: dict[Name, Any],
     columns: frozenset[str] | None,
-    referenced: Collection[str] = (),
-    params: Any = None,
+    referenced: Collection[str],
+    references: Mapping[Name, syntax.TableReferences],
+    params: Any,
 ) -> Any:
     for name, table in tables.items():
-        rows = _for_duckdb(table._native, columns, referenced) if isinstance(table, Scan) else table
+        rows = _for_duckdb(table._native, columns, referenced, references[name]) if isinstance(table, Scan) else table
         connection.register(names.own_name(name), rows)
         names.publish(connection, name, tables)
     return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
-def _with_query_columns(table: Scan, referenced: Collection[str], headers: Collection[str]) -> Scan:
+def _with_query_columns(
+    table: Scan, referenced: Collection[str], headers: Collection[str], references: syntax.TableReferences
+) -> Scan:
     """Add the headers that a query selects, and prefix the fields that record columns would hide."""
     scan = query_columns.with_headers(table._native, headers)
-    query_columns.warn_of_shadowed_fields(scan, referenced)
+    if new_names := query_columns.prefixes(scan, referenced):
+        scan = scan.renamed(new_names)
+    return Scan(query_columns.disambiguated(scan, references))
 
-    new_names = query_columns.prefixes(scan, referenced)
-    return Scan(scan.renamed(new_names) if new_names else scan)
 
-
-def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, referenced: Collection[str]) -> Any:
+def _for_duckdb(
+    scan: NativeScan, columns: frozenset[str] | None, referenced: Collection[str], references: syntax.TableReferences
+) -> Any:
     """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
     from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
@@ -247,9 +254,9 @@ def _for_duckdb(scan: NativeScan, columns: frozenset[str] | None, referenced: Co
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
     scan, table = reading.held_for_queries(needed)
     # Reading all records may have revealed more fields.
+    query_columns.reject_ambiguous(scan, references)
     # A tracked scan is one whose reads determine what a `with` block commits.
     if (new_names := query_columns.prefixes(scan, referenced)) and not scan.is_tracked:
-        query_columns.warn_of_shadowed_fields(scan, referenced)
         scan = scan.renamed(new_names)
         if isinstance(table, needs("pyarrow", "sql").Table):
             table = table.rename_columns([name for name, _ in scan.columns])

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import TYPE_CHECKING
 
+from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql import syntax
 
 if TYPE_CHECKING:
@@ -103,20 +103,48 @@ def prefixes(scan: NativeScan, referenced: Collection[str]) -> dict[str, str]:
     return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if f"{name.lower()}_1" not in lowered}
 
 
-def warn_of_shadowed_fields(scan: NativeScan, referenced: Collection[str]) -> None:
-    """Warn about each name in the query that may mean a field, but selects the record column of that name."""
-    lowered = {name.lower() for name in referenced}
-    record_columns = {name.lower(): name for name, content in scan.columns if content not in ("field", "path")}
+def ambiguity(topic: str, fields: Collection[str], references: syntax.TableReferences) -> str | None:
+    """Return an error message if a query uses a name that is both a record column and one of these fields.
 
-    for name, content in scan.columns:
-        field = name.removeprefix("value.")
-        column = record_columns.get(field.lower())
-        if content != "field" or column is None:
-            continue
-        if field.lower() in lowered and f"value.{field.lower()}" not in lowered:
-            cause = "DuckDB ignores case" if field != column else "Record columns take precedence"
-            warnings.warn(
-                f"{cause}, so {field} of {scan.topic} refers to the column {column}: "
-                f'write "value.{field}" to select the field',
-                stacklevel=4,
+    A query that also spells out one of the two meanings is not ambiguous.
+    """
+    for field in fields:
+        column = field.lower()
+        if column in references.columns and references.columns.isdisjoint([f"value.{column}", f"record:{column}"]):
+            return (
+                f"{field} is ambiguous, because the records of topic {topic} also have a field with that name: write "
+                f'"value.{field}" for the field, or "record:{column}" for the record\'s own {column}'
             )
+    return None
+
+
+def record_names(references: syntax.TableReferences) -> dict[str, str]:
+    """Map the record columns that a query must see as `record:NAME` to that name."""
+    names = {}
+    for column in RECORD_COLUMNS:
+        # In WHERE and GROUP BY, the record column would take precedence over `"value.NAME" AS NAME`.
+        hides_alias = column in references.aliases and f"value.{column}" in references.columns
+        if hides_alias or f"record:{column}" in references.columns:
+            names[column] = f"record:{column}"
+    return names
+
+
+def _record_columns(scan: NativeScan) -> set[str]:
+    return {name for name, content in scan.columns if name in RECORD_COLUMNS and content not in ("field", "path")}
+
+
+def reject_ambiguous(scan: NativeScan, references: syntax.TableReferences) -> None:
+    """Raise if a query uses a name that is both a record column and a field of this scan."""
+    record_columns = _record_columns(scan)
+    fields = [name.removeprefix("value.") for name, content in scan.columns if content == "field"]
+    shadowed = [field for field in fields if field.lower() in record_columns]
+    if (problem := ambiguity(scan.topic, shadowed, references)) is not None:
+        raise ValueError(problem)
+
+
+def disambiguated(scan: NativeScan, references: syntax.TableReferences) -> NativeScan:
+    """Apply `record_names` to a scan. Raise if the query uses an ambiguous name."""
+    reject_ambiguous(scan, references)
+    record_columns = _record_columns(scan)
+    new_names = {column: name for column, name in record_names(references).items() if column in record_columns}
+    return scan.renamed(new_names) if new_names else scan

@@ -77,6 +77,53 @@ def column_names(duckdb: Any, query: str, read: Reads) -> list[str]:
     return [*dict.fromkeys(names)]
 
 
+class TableReferences(NamedTuple):
+    """The lowercase names by which a query may refer to the columns of one table."""
+
+    columns: frozenset[str]
+    # The names that the query gives to its own expressions.
+    aliases: frozenset[str]
+
+
+def references_to(duckdb: Any, query: str, read: Reads, table: Name) -> TableReferences:
+    """Return the column names that are unqualified, or qualified by the lowercase name `table` or by a subquery."""
+    if not read.is_exact:
+        return _references_in_tokens(duckdb, query)
+
+    other_tables = {tuple(map(str.lower, name)) for name in read.tables} - {table}
+    qualifiers = {*table, "value"}
+    aliases = set()
+    for node in nodes(read.trees):
+        if "class" in node:
+            aliases.add(node["alias"].lower())
+        elif _is_table(node):
+            name = tuple(map(str.lower, table_name(node))) if node["type"] == "BASE_TABLE" else ()
+            if name not in other_tables:
+                qualifiers.update([node["alias"].lower(), *name])
+
+    names = set()
+    for node in nodes(read.trees):
+        names.update(column.lower() for column in node.get("using_columns", ()))
+        if node.get("class") == "COLUMN_REF":
+            parts = [part.lower() for part in node["column_names"]]
+            names.add(next((part for part in parts if part not in qualifiers), parts[-1]))
+    return TableReferences(frozenset(names), frozenset(aliases))
+
+
+def _references_in_tokens(duckdb: Any, query: str) -> TableReferences:
+    """Return every word of a query, except the types and keywords in `::TIMESTAMP`, `TIMESTAMP '...'` or `OFFSET 5`."""
+    words = list(tokens(duckdb, query))
+    texts = ["", *(token.text.lower() for token in words), ""]
+    names = set()
+    aliases = set()
+    for token, before, text, after in zip(words, texts, texts[1:], texts[2:], strict=False):
+        if before == "as":
+            aliases.add(text)
+        elif token.is_word and before != "::" and after != "'" and not after.isdigit():
+            names.add(text)
+    return TableReferences(frozenset(names), frozenset(aliases))
+
+
 def without_semicolons(duckdb: Any, statement: str) -> str:
     """Return a single statement in a form that can be a subquery. It may still end with a line comment."""
     data = bytearray(statement.encode())

@@ -98,7 +98,7 @@ def rows(
     time : str, default "timestamp"
         The event time column: a timestamp, date, ISO 8601 string or number. The default is the record timestamp. Use a
         path such as "meta.at" for a nested field. Without a window, rows from different partitions are merged in event
-        time order.
+        time order. If the values have a field named `timestamp`, pass "value.timestamp" or "record:timestamp".
     unit : {"s", "ms", "us", "ns"}, optional
         The unit of a numeric `time` column, counted from the Unix epoch. Values may be fractional. The default is
         milliseconds.
@@ -145,7 +145,9 @@ def rows(
         parse_dates=parse_dates,
         errors=errors,
     )
-    return Rows(topic, time, millis("before", before), millis("after", after), options, unit)
+    is_record_time = time == "record:timestamp"
+    time = "timestamp" if is_record_time else time
+    return Rows(topic, time, millis("before", before), millis("after", after), options, unit, is_record_time)
 
 
 @older_names(value="value_format")

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._sql import query_columns
 from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
+from strandline.pipeline._sql import references_to
 from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
@@ -61,7 +63,7 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     """
     options = (spec.rows.get(name) or spec.tables[name]).options
     columns = options.get("columns")
-    _warn_of_hidden_fields(spec, name, table.column_names)
+    _reject_ambiguous_names(spec, name, table.column_names)
 
     scanned_column_count = table.num_columns
     time_sources = [spec.rows[name].time_source] if name in spec.rows else []
@@ -95,6 +97,14 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     for column, source in sources.items():
         if source in time_texts:
             table = table.append_column(TEXT + column, time_texts[source])
+
+    if (
+        columns is None
+        and spec.sql is not None
+        and any(word.startswith(("record:", "value.")) for word in spec.sql.words)
+    ):
+        new_names = query_columns.record_names(references_to(name, spec.statements))
+        table = table.rename_columns([new_names.get(column, column) for column in table.column_names])
     return table
 
 
@@ -168,30 +178,47 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> 
     return times
 
 
-def _warn_of_hidden_fields(spec: Spec, name: str, columns: list[str]) -> None:
-    """Warn if a value field is shadowed by a record metadata column, or could be mistaken for `window_end`."""
-    selection = (spec.rows.get(name) or spec.tables[name]).options.get("columns")
+def _reject_ambiguous_names(spec: Spec, name: str, columns: list[str]) -> None:
+    """Raise if a name may mean both a value field and record metadata, or the end of a window."""
+    source = spec.rows.get(name) or spec.tables[name]
+    selection = source.options.get("columns")
+    windowed = spec.rows.get(name) if spec.window is not None else None
+
     sql = spec.sql if selection is None else None
-    # The names that the query may use: the words of its SQL, or else the selected columns, or else all columns.
-    used_names = sql.words if sql is not None else {*(selection or {}).values()} or {*columns}
-    is_windowed = name in spec.rows and spec.window is not None
-    uses_record_time = is_windowed and spec.rows[name].time_source == "timestamp"
+    if windowed is not None and spec.sessions is None and sql is not None and "window_end" in columns:
+        is_used = "window_end" in references_to(name, spec.statements).columns
+        if is_used and windowed.time_source != "window_end" and not sql.reads_windows:
+            problem = f"the column window_end of input {name!r} is a field, not the end of its window"
+            raise PipelineError(f"{problem}: omit or rename the field with columns=")
 
-    if is_windowed and spec.sessions is None and sql is not None:
-        is_event_time = spec.rows[name].time_source == "window_end"
-        if "window_end" in columns and "window_end" in used_names and not is_event_time and not sql.reads_windows:
-            message = f"the column window_end of input {name!r} is a field, not the end of its window"
-            warnings.warn(f"{message}: omit or rename the field with columns=", stacklevel=1)
+    shadowed = [column for column in RECORD_COLUMNS if column in columns and f"value.{column}" in columns]
+    if not shadowed:
+        return
 
-    for column in RECORD_COLUMNS:
-        if column not in columns or (field := f"value.{column}") not in columns:
-            continue
-        if column == "timestamp" and uses_record_time:
-            message = f"the event time of input {name!r} is the record timestamp, not the value field named timestamp"
-            warnings.warn(f'{message}: pass time="value.timestamp" to use the field', stacklevel=1)
-        elif column in used_names and (field not in used_names or (selection is None and spec.sql is None)):
-            message = f"column {column} of input {name!r} is record metadata, not the value field named {column}"
-            warnings.warn(f'{message}: refer to the field as "{field}", or rename it with columns=', stacklevel=1)
+    is_time_implicit = (
+        windowed is not None and windowed.time == windowed.time_source == "timestamp" and not windowed.is_record_time
+    )
+    if is_time_implicit and "timestamp" in shadowed:
+        problem = f"the event time of input {name!r} is ambiguous, because its records have a field named timestamp"
+        advice = 'pass time="value.timestamp" for the field, or time="record:timestamp" for the record\'s own timestamp'
+        raise PipelineError(f"{problem}: {advice}")
+
+    if sql is not None:
+        if (
+            ambiguity := query_columns.ambiguity(source.topic, shadowed, references_to(name, spec.statements))
+        ) is not None:
+            raise PipelineError(ambiguity)
+        return
+
+    # A function may read any column that it receives.
+    selected = None if selection is None else {*selection.values()}
+    for column in shadowed:
+        if selected is None or (column in selected and f"value.{column}" not in selected):
+            problem = f"column {column} of input {name!r} is ambiguous, because its records have a field with that name"
+            advice = (
+                f'list "value.{column}" in columns= for the field, and also "{column}" for the record\'s own {column}'
+            )
+            raise PipelineError(f"{problem}: {advice}")
 
 
 class _KeyedRows(NamedTuple):

@@ -153,7 +153,9 @@ class InputSchema:
             return _ReferencedColumns(named, wanted=None)
 
         parents = {path[:index] for path in named for index, char in enumerate(path) if char == "."}
-        return _ReferencedColumns(named, wanted={main_column, *named, *parents})
+        # Also read the fields that make one of these names ambiguous, so that the ambiguity is reported.
+        shadowed = {f"value.{column}" for column in named if column in RECORD_COLUMNS}
+        return _ReferencedColumns(named, wanted={main_column, *named, *parents, *shadowed})
 
     def _restore_formats(self, saved: dict[str, Any]) -> None:
         """Restore the formats detected in an earlier run. Undetected parts use a placeholder format for now."""

@@ -118,11 +118,13 @@ class Rows:
     after: int = 0
     options: dict[str, Any] = field(default_factory=dict)
     unit: str | None = None
+    # Whether `time` was given as "record:timestamp", so that it cannot mean a field.
+    is_record_time: bool = False
 
     @property
     def time_source(self) -> str:
         """The time column before `columns=` renames it."""
-        return source_of(self.options, self.time)
+        return self.time if self.is_record_time else source_of(self.options, self.time)
 
     @property
     def time_names(self) -> list[str]:
@@ -282,9 +284,14 @@ class Spec:
     @cached_property
     def sql(self) -> Sql | None:
         """The parsed properties of the SQL, or `None` if the query is a function."""
-        if isinstance(self.query, str | dict):
-            return parse_all([self.query] if isinstance(self.query, str) else self.query.values())
-        return None
+        return parse_all(self.statements) if isinstance(self.query, str | dict) else None
+
+    @property
+    def statements(self) -> tuple[str, ...]:
+        """The SQL of each result, or nothing if the query is a function."""
+        if isinstance(self.query, dict):
+            return tuple(self.query.values())
+        return (self.query,) if isinstance(self.query, str) else ()
 
     @property
     def may_reject(self) -> bool:

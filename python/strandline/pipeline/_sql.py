@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import lru_cache
 from itertools import pairwise
 from typing import Any, NamedTuple
@@ -54,6 +54,22 @@ def parsed(text: str) -> Sql:
         is_ordered,
         syntax.columns(last_tree) if is_single_select and last_tree else None,
     )
+
+
+@lru_cache(maxsize=64)
+def references_to(name: str, texts: tuple[str, ...]) -> syntax.TableReferences:
+    """Return the names by which these queries may refer to the columns of the input `name`."""
+    duckdb = needs("duckdb", "a SQL pipeline")
+    columns: set[str] = set()
+    aliases: set[str] = set()
+    with closing(duckdb.connect()) as connection:
+        for text in texts:
+            # The first call reports a syntax error.
+            with suppress(duckdb.Error):
+                found = syntax.references_to(duckdb, text, syntax.reads(duckdb, connection, text), (name.lower(),))
+                columns |= found.columns
+                aliases |= found.aliases
+    return syntax.TableReferences(frozenset(columns), frozenset(aliases))
 
 
 def _reads_windows(duckdb: Any, connection: Any, statements: list[str]) -> bool:

@@ -101,7 +101,8 @@ class LiveQuery:
                 raise TypeError(
                     f"table {name[0]} is a topic in a data directory, which never changes: pass a DataFrame"
                 )
-            sources[name] = TopicSource(topic, spec.start, spec.options, column_names, is_keyed=is_latest)
+            references = syntax.references_to(duckdb, spec.text, read, name)
+            sources[name] = TopicSource(topic, spec.start, spec.options, column_names, references, is_keyed=is_latest)
         for name, job_table in resolved.job_tables.items():
             sources[name] = JobSource(client.topic(job_table.table.topic), job_table)
             for job, _ in job_tables.jobs_of(name, self.known_topics):
@@ -113,7 +114,8 @@ class LiveQuery:
                 connection.register(names.own_name(name), table)
             elif name in used:
                 headers = query_columns.headers_of_given_scan(name, resolved, read, column_names)
-                sources[name] = ScanSource(self._topic_of(name, table), table, headers)
+                references = syntax.references_to(duckdb, spec.text, read, name)
+                sources[name] = ScanSource(self._topic_of(name, table), table, headers, references)
 
         for name, source in sources.items():
             input_class = LatestRecords if source.is_keyed else AllRecords

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
     from strandline._sql.job_tables import Found
+    from strandline._sql.syntax import TableReferences
     from strandline._strandline import NativeScan, Topic
 
 # An input's internal columns. The prefix is a control character because field names can start with underscores.
@@ -108,12 +109,20 @@ class TopicSource(Source):
     """A topic input, with the same columns as in `sql`."""
 
     def __init__(
-        self, topic: Topic, start: Any, options: dict[str, Any], referenced: Collection[str], *, is_keyed: bool
+        self,
+        topic: Topic,
+        start: Any,
+        options: dict[str, Any],
+        referenced: Collection[str],
+        references: TableReferences,
+        *,
+        is_keyed: bool,
     ) -> None:
         """Create a source with the query's `ReadOptions`. `referenced` are the query's column names."""
         super().__init__(topic, is_keyed=is_keyed)
         self._start = None if is_keyed else start
         self._referenced_columns = referenced
+        self._references = references
         options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
         self._options = options
         if isinstance(options.get("schema"), dict):
@@ -162,7 +171,7 @@ class TopicSource(Source):
         """Choose the formats and the columns as `sql` does."""
         scan = query_columns.with_headers(self._all_columns(records), self._referenced_columns)
         scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced_columns))
-        self.shape = reading.for_names(scan, wanted)
+        self.shape = reading.for_names(query_columns.disambiguated(scan, self._references), wanted)
         self.is_inferred = scan.is_inferred
 
         key_format, value_format = scan.formats
@@ -185,6 +194,7 @@ class TopicSource(Source):
         """Widen the column types to fit every value in these records."""
         if self.shape.is_inferred:
             self.shape = self.shape.over(records, []).widened()
+            query_columns.reject_ambiguous(self.shape, self._references)
 
     def empty(self) -> pa.Table:
         """Return the chosen columns, without rows."""
@@ -221,12 +231,12 @@ class TopicSource(Source):
 class ScanSource(TopicSource):
     """An input defined by a scan, which supplies the topic, columns and start. The scan's end is ignored."""
 
-    def __init__(self, topic: Topic, scan: Scan, headers: Collection[str]) -> None:
+    def __init__(self, topic: Topic, scan: Scan, headers: Collection[str], references: TableReferences) -> None:
         """Create a source from a scan and these header columns. It is keyed if the scan comes from `Topic.latest`."""
         state = scan._native.state()
         has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
         options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
-        super().__init__(topic, None, options, headers, is_keyed=state["selection"] is not None)
+        super().__init__(topic, None, options, headers, references, is_keyed=state["selection"] is not None)
 
         self._scan = scan
         self._since: int | None = state["times"][0]

@@ -124,7 +124,9 @@ def test_dicts_in_a_result_keep_only_their_own_keys(cluster: sl.Cluster, value_f
             maps = pa.array([[("a", 1)]], pa.map_(pa.string(), pa.int64()))
             inner = pa.array([[{"in": [("a", 1)]}]], pa.list_(pa.struct({"in": maps.type})))
             producer.send_table("out", pa.table({"n": [0], "own": maps, "inner": inner}), value_format="avro")
-    pipeline(cluster, ragged, inputs=INFERRED, window=None, value_format=value_format).run(until="end")
+    pipeline(cluster, ragged, inputs=INFERRED, window=None, value_format=value_format, start="earliest").run(
+        until="end"
+    )
     with cluster.consumer("out", auto_offset_reset="earliest", stop_at_end=True) as consumer:
         rows = [message.json() if value_format == "json" else message.decode() for message in consumer]
     assert rows[-3:] == [{"n": n, "own": cell, "inner": [{"in": cell}]} for n, cell in enumerate(cells)]
