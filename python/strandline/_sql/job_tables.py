@@ -1,4 +1,4 @@
-"""Exposes the tables that jobs keep in compacted topics to SQL, as `views.NAME` and `CAPTURE.TABLE`.
+"""Exposes the tables that jobs keep in compacted topics to SQL, as `NAME`, `views.NAME` and `CAPTURE.TABLE`.
 
 Such a table consists of the latest row for each key, as of the offsets in one `JOB-state` checkpoint and with the
 columns that the checkpoint lists. Within a query, all of a job's tables therefore reflect the same micro-batch.
@@ -16,7 +16,7 @@ from strandline._jobs.log import last_record
 from strandline._jobs.origins import Lineage, lineage_of, topic_id
 from strandline._sql.tables import JobTable, NotReady
 from strandline._strandline import DataDir
-from strandline.errors import JobError
+from strandline.errors import JobError, TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 from strandline.scan import _latest as latest
 
 if TYPE_CHECKING:
@@ -52,6 +52,9 @@ def jobs_of(name: Name, known: Collection[str]) -> Iterable[JobReference]:
     meanings = [(name[0], name[1:])] if len(name) > 1 else []
     if len(name) == 2 and name[0].lower() == "views":
         meanings.insert(0, (name[1], ()))
+    elif len(name) <= 2 and any(topic.lower() == ".".join(name).lower() for topic in known):
+        # A view's topic has the name of the view.
+        meanings.insert(0, (".".join(name), ()))
 
     for job, rest in meanings:
         topic = state_topic_of(job)
@@ -113,9 +116,15 @@ def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | N
     return None
 
 
-def is_view(client: Readable, job: str) -> bool:
-    """Return whether a job whose state topic exists is a view."""
-    return str(state_of(client, job).get("format")).startswith("view-")
+def is_view(client: Readable, topic: str, known: Collection[str]) -> bool:
+    """Return whether a topic is known to store the result of a view."""
+    if state_topic_of(topic) not in known:
+        return False
+    try:
+        return str(state_of(client, topic).get("format")).startswith("view-")
+    except (TopicAuthorizationFailedError, UnknownTopicOrPartitionError):
+        # A client that reads a job's output may not have access to its checkpoint.
+        return False
 
 
 def state_of(client: Readable, job: str) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from strandline._base.optional import needs
 from strandline._jobs.identity import state_topic_of
 from strandline._sql import syntax
-from strandline._sql.job_tables import why_missing
+from strandline._sql.job_tables import is_view, why_missing
 from strandline._sql.tables import quoted
 from strandline._strandline import DataDir, DataDirTopic, Topic
 from strandline.errors import InvalidTopicError, TopicAuthorizationFailedError, UnknownTopicOrPartitionError
@@ -52,7 +52,7 @@ def resolve(
     known_topics: Collection[str],
     find_job_tables: Callable[[Any, list[Name], Collection[str]], dict[Name, Found]],
 ) -> Tables:
-    """Resolve the tables that a query reads. Keyword arguments take precedence, then topics, then job tables.
+    """Resolve the tables that a query reads. Keyword arguments take precedence, then views, topics and captured tables.
 
     `known_topics` lists the cluster's topics, and `find_job_tables` is a lookup function from `job_tables`.
     """
@@ -67,6 +67,10 @@ def resolve(
             continue
         elif match := _topic(name, known_topics):
             topic, is_latest = match
+            if not is_latest and is_view(client, topic, known_topics):
+                # The topic also contains the outdated versions of the view's rows.
+                unresolved.append(name)
+                continue
             if key in topics and topics[key].topic.name != topic:
                 raise ValueError(
                     f"DuckDB ignores case, so topics {topics[key].topic.name} and {topic} collide: pass one under "

@@ -10,7 +10,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex
 
 from strandline._base.optional import needs
-from strandline._sql import changelogs, hints, job_tables, names, query_columns, stale, syntax
+from strandline._sql import hints, job_tables, names, query_columns, stale, syntax
 from strandline._sql.pushdown import Pushdown
 from strandline.scan import Scan, _latest as latest, _reading as reading
 from strandline.scan._progress import Display
@@ -67,7 +67,6 @@ def sql(
         raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
 
     stale.warn(client, resolved.job_tables, known_topics)
-    changelogs.warn(client, resolved, keyword_tables, known_topics)
     with Display():
         topics = resolved.topics
         tables = resolved.keyword_tables | _scans(topics, start, end, options)

@@ -292,7 +292,7 @@ def test_renamed_window_start_is_sorted_and_times_round_down(cluster: sl.Cluster
 
 def test_field_named_timestamp_raises_when_not_used_as_event_time(cluster: sl.Cluster) -> None:
     put(cluster, {"ts": 1, "timestamp": 1})
-    with pytest.raises(sl.PipelineError, match='time="value.timestamp"'):
+    with pytest.raises(sl.PipelineError, match=r'time="value\.timestamp"'):
         pipeline(cluster, inputs={"events": "in"}).preview()
 
 

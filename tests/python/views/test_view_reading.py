@@ -148,13 +148,21 @@ def test_read_options_apply_and_tables_can_be_named_like_options(cluster: sl.Clu
     assert rows(cluster, "FROM views.v") == [(b"1", 12)]
 
 
-def test_querying_a_view_without_the_views_prefix_warns(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
-    cluster.view("v", TOTALS, key="shop").run(until="latest")
+@pytest.mark.parametrize("name", ["v", "shop.v"])
+def test_the_name_of_a_view_means_its_current_rows(cluster: sl.Cluster, name: str) -> None:
     put(cluster, "sales-state", {1: "open"})
-    cluster.sql("FROM views.v, latest.v AS last, sales, changes", changes=cluster.topic("v"))
-    assert "changelog" not in caplog.text
-    assert rows(cluster, "SELECT count(*) FROM V") == [(4,)]
-    assert "query views.v for the current rows" in caplog.text
+    total = cluster.view(name, "SELECT count(*) AS n FROM clicks")
+    doubled = cluster.view("doubled", f"SELECT 2 * sum(n) AS n FROM {name}")
+    for count in (1, 2):
+        put(cluster, "clicks", {count: {"page": "/"}})
+        total.run(until="latest")
+        doubled.run(until="latest")
+
+        assert rows(cluster, f"SELECT n FROM {name.upper()}") == [(count,)]
+        assert rows(cluster, "SELECT n FROM doubled") == [(2 * count,)]
+
+    assert cluster.sql("SELECT n FROM changes", changes=cluster.topic(name)).fetchall() == [(1,), (2,)]
+    assert rows(cluster, "SELECT count(*) > 0 FROM sales") == [(True,)], "another topic ends with -state"
 
 
 def test_a_read_starts_at_the_oldest_live_row(cluster: sl.Cluster) -> None:
