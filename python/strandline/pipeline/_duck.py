@@ -10,6 +10,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import as_table
+from strandline._base.optional import needs
 from strandline._sending import duck
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.scan._arrays import alike_names, has, parts_of, replaced
@@ -39,7 +40,21 @@ def for_sql(name: str, table: pa.Table, used_columns: frozenset[str] | None) -> 
         raise PipelineError(
             f"input {name!r} has the columns {first} and {other}, which SQL treats as the same name: {advice}"
         )
+
+    for field in fields:
+        if _loses_nanoseconds(field.type):
+            try:
+                table[field.name].cast(pa.timestamp("us", field.type.tz))
+            except pa.ArrowInvalid:
+                problem = f"column {field.name!r} of input {name!r} has nanoseconds, which this DuckDB version drops"
+                raise PipelineError(f"{problem}: upgrade to DuckDB 2.0 or later, or use a Python function") from None
     return table
+
+
+def _loses_nanoseconds(kind: pa.DataType) -> bool:
+    """Return whether the installed DuckDB reads this type in microseconds, although it has nanoseconds."""
+    has_zone_and_nanos = pa.types.is_timestamp(kind) and kind.unit == "ns" and kind.tz is not None
+    return has_zone_and_nanos and needs("duckdb", "a SQL pipeline").__version__.startswith("1.")
 
 
 def _leaves(cells: pa.Array) -> Iterator[pa.Array]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from contextlib import suppress
 from decimal import Decimal
+from itertools import product
 from typing import Any
 
 import pyarrow as pa
@@ -12,12 +13,14 @@ import pyarrow.compute as pc
 
 from strandline._base.arguments import convert
 from strandline._base.arrow import combined, integer, null
+from strandline.errors import PipelineError
 
 # The valid range of times: the years 1 to 9999. Times outside it become null.
 _FIRST = -62_135_596_800_000
 _LAST = 253_402_300_799_999
 _NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
+_PARSED_NANOS = pa.timestamp("ns", "UTC")
 # The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
 _MILLIS_LENGTHS = {*range(9, 16), None}
 
@@ -64,33 +67,64 @@ def is_time(kind: pa.DataType) -> bool:
 
 
 def parse_times(texts: Any, unit: str | None = None) -> Any:
-    """Parse ISO 8601 strings, or numeric strings in `unit`. The default zone is UTC. Invalid strings become null."""
+    """Parse ISO 8601 strings, or numeric strings in `unit`. The default zone is UTC. Invalid strings become null.
+
+    The result is in microseconds, unless a time requires nanoseconds.
+    """
     texts = combined(texts.cast(pa.large_string()))
     if unit is not None:
         is_number = pc.match_substring_regex(texts, r"^-?\d{1,20}(\.\d{1,18})?$")
         numbers = _parse_numbers(pc.if_else(is_number, texts, None), unit)
         others = parse_times(pa.chunked_array([pc.if_else(is_number, None, texts)]))
+        if numbers.type != others.type:
+            numbers = _with_nanos(numbers, integer(0))
+            others = _with_nanos(others, integer(0))
         return pc.if_else(is_number, numbers, others)
 
     # Fast paths: Arrow casts the common formats without creating Python objects.
     is_numeric = pc.all(pc.ascii_is_decimal(texts)).as_py()
     if is_numeric and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS_LENGTHS:
         return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
-    for zone in ("UTC", None):
+    for precision, zone in product(("us", "ns"), ("UTC", None)):
         # Try one value first, because a cast that fails for every value is slow.
         with suppress(pa.ArrowInvalid):
-            texts[:1].cast(pa.timestamp("us", zone))
-            return texts.cast(pa.timestamp("us", zone)).cast(_PARSED)
-    return pa.array(convert.micros(texts.fill_null("").to_pylist()), pa.int64()).cast(_PARSED)
+            texts[:1].cast(pa.timestamp(precision, zone))
+            return _narrowed(texts.cast(pa.timestamp(precision, zone)).cast(pa.timestamp(precision, "UTC")))
+
+    times = pa.array(convert.micros(texts.fill_null("").to_pylist()), pa.int64()).cast(_PARSED)
+    digits = pc.struct_field(pc.extract_regex(texts, r"\d\d:?\d\d:?\d\d[.,]\d{6}(?P<nanos>\d{1,3})"), "nanos")
+    nanos = pc.utf8_rpad(digits.fill_null("0"), 3, "0").cast(pa.int64())
+    return _with_nanos(times, nanos) if pc.max(nanos).as_py() else times
+
+
+def _narrowed(times: Any) -> Any:
+    """Convert timestamps to microseconds, unless that would change one of them."""
+    with suppress(pa.ArrowInvalid):
+        return times.cast(_PARSED)
+    return times
+
+
+def _with_nanos(times: Any, nanos: Any) -> Any:
+    """Convert timestamps to nanoseconds, and add `nanos` to them."""
+    try:
+        return pc.add_checked(times.cast(_PARSED_NANOS), nanos.cast(pa.duration("ns")))
+    except pa.ArrowInvalid:
+        problem = "a time column has nanoseconds, which require all of its times to be within the years 1678 to 2261"
+        raise PipelineError(f"{problem}: give the input a schema that declares the column as a timestamp") from None
 
 
 def _parse_numbers(texts: Any, unit: str) -> Any:
     """Parse decimal numbers in `unit` as timestamps, without the rounding errors of floats."""
     numbers = texts.cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
     micros_per_unit = pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))
-    micros = pc.floor(pc.multiply(numbers, micros_per_unit))
+    exact_micros = pc.multiply(numbers, micros_per_unit)
+    micros = pc.floor(exact_micros)
     is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
-    return pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
+    times = pc.if_else(is_valid, micros, None).cast(pa.int64()).cast(_PARSED)
+
+    thousand = pa.scalar(Decimal(1000), pa.decimal256(4, 0))
+    nanos = pc.floor(pc.multiply(pc.subtract(exact_micros, micros), thousand)).cast(pa.int64())
+    return _with_nanos(times, nanos) if pc.max(nanos).as_py() else times
 
 
 def millis_of(times: Any, unit: str | None = None) -> Any:
