@@ -19,7 +19,7 @@ from strandline.scan import _formats as formats
 from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Collection
 
     from strandline._jobs.topics import Ranges
     from strandline.postgres._specs import SinkSpec
@@ -78,6 +78,17 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
     if spec.key_format == "auto" and uses_keys and (detected := formats.of_auto(scan, "key")):
         spec = replace(spec, key_format="schema" if detected == "schema" else "text")
     return spec
+
+
+def with_source_columns(spec: SinkSpec, target: Target, named_columns: Collection[str]) -> Target:
+    """Return the target without the columns that the source lacks, so that they keep their values and defaults."""
+    if spec.columns is not None:
+        return target
+
+    provided = {*named_columns, *spec.key}
+    if spec.value_format == "debezium":
+        provided.update(_CHANGE_COLUMNS, (f"debezium.{name}" for name in _CHANGE_COLUMNS))
+    return replace(target, written=[column for column in target.written if column.name in provided])
 
 
 def chosen_fields(spec: SinkSpec) -> list[str]:

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
 
 # `run` is the owner's ID, `@`, and the OIDs of the database and this table, which let a later run detect a restore.
+# `offsets` maps each partition to its next offset, and "columns" to `Checkpoint.named_columns`.
 _TABLES = {
     "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
     "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
@@ -48,6 +49,8 @@ class Checkpoint(NamedTuple):
     offsets: dict[int, int]
     # A Unix timestamp at which the topic had no records beyond the offsets.
     unread_since: float
+    # The table's columns that a record has named, or `None` if the checkpoint does not list them.
+    named_columns: frozenset[str] | None = None
 
 
 class Saved(NamedTuple):
@@ -87,7 +90,8 @@ def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved
         return None
 
     run, table_oid, topic, topic_id, offsets, unread_since = row
-    return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since))
+    named_columns = frozenset(offsets.pop("columns")) if "columns" in offsets else None
+    return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since, named_columns))
 
 
 def has_earlier_rows(db: Connection, target: Target) -> bool:
@@ -99,8 +103,11 @@ def has_earlier_rows(db: Connection, target: Target) -> bool:
 
 
 def _values(saved: Saved) -> list[object]:
-    topic, topic_id, offsets, unread_since = saved.checkpoint
-    return [saved.run, saved.table_oid, topic, topic_id, json.dumps(offsets), unread_since]
+    topic, topic_id, offsets, unread_since, named_columns = saved.checkpoint
+    progress: dict[str, object] = {str(partition): offset for partition, offset in offsets.items()}
+    if named_columns is not None:
+        progress["columns"] = sorted(named_columns)
+    return [saved.run, saved.table_oid, topic, topic_id, json.dumps(progress), unread_since]
 
 
 def insert(db: Connection, schema: str, name: str, saved: Saved) -> bool:

@@ -23,7 +23,16 @@ from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _target as targets
 from strandline.postgres._database import one, quoted, reason
 from strandline.postgres._preflight import cautions
-from strandline.postgres._rows import NULL_KEY, UNDECODABLE, UNREADABLE_TOMBSTONE, Reader, chosen_fields, with_formats
+from strandline.postgres._rows import (
+    NULL_KEY,
+    UNDECODABLE,
+    UNREADABLE_TOMBSTONE,
+    MicroBatch,
+    Reader,
+    chosen_fields,
+    with_formats,
+    with_source_columns,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -132,7 +141,8 @@ class TopicMicroBatchLoop:
         self._db = db
         self._target = describe_target(context, db)
         self._checkpoint = context.claim.acquire(db, self._target, self._resume)
-        targets.create_stage(db, self._target)
+        # The target for which the temporary table was created.
+        self._staged_target: Target | None = None
 
     def _needs_reset(self, problem: str) -> PipelineError:
         advice = f"call reset() to start over and keep the existing rows, or {self._context.rebuild_advice()}"
@@ -217,11 +227,9 @@ class TopicMicroBatchLoop:
         """Write up to `batch_rows` unread records, and save the checkpoint in the same transaction."""
         context = self._context
         db = self._db
-        target = describe_target(context, db)
-        if target != self._target:
-            self._check_same_table(target.oid)
-            self._target = target
-            targets.create_stage(db, target)
+        table = describe_target(context, db)
+        self._check_same_table(table.oid)
+        self._target = table
 
         if context.spec.key:
             # Compaction may have removed unread tombstones, whose rows would then never be deleted.
@@ -232,11 +240,19 @@ class TopicMicroBatchLoop:
         ranges = {partition: (first, min(end, first + rows_per_partition)) for partition, (first, end) in partitions}
 
         context.spec = with_formats(context.spec, partial(self._cursor.scan, ranges))
-        reader = Reader(context.spec, target, self._cursor.scan)
-        rows, count, ends = reader.read(ranges)
+        named_columns = self._named_columns()
+        reader, (rows, count, ends) = self._read(ranges, named_columns)
         self._check_fields(reader)
 
-        checkpoint = self._checkpoint._replace(offsets=self._cursor.positions | ends)
+        target = reader.target
+        if target != self._staged_target:
+            targets.create_stage(db, target)
+            self._staged_target = target
+
+        checkpoint = self._checkpoint._replace(
+            offsets=self._cursor.positions | ends,
+            named_columns=frozenset(named_columns) if context.spec.columns is None else None,
+        )
         # Once the milestone's end offsets are reached, all unread records are newer than its time.
         if all(checkpoint.offsets.get(partition, 0) >= end for partition, end in milestone.ends.items()):
             checkpoint = checkpoint._replace(unread_since=milestone.time)
@@ -255,6 +271,32 @@ class TopicMicroBatchLoop:
             names = [column.name for column in target.written]
             context.reporter.newest = pa.table(newest_rows(rows).columns[: len(names)], names)
         context.claim.note_committed(checkpoint)
+
+    def _named_columns(self) -> set[str]:
+        """Return the table's columns that the records before the checkpoint have named."""
+        if self._checkpoint.named_columns is not None or self._context.spec.columns is not None:
+            return set(self._checkpoint.named_columns or ())
+
+        # The checkpoint does not list them, as after a run with `columns`, so read the retained records again.
+        named_columns: set[str] = set()
+        for partition, (first, _) in self._cursor.log()._ranges.items():
+            while first < (end := self._cursor.positions.get(partition, 0)):
+                self._context.pause(0)
+                _, micro_batch = self._read({partition: (first, end)}, named_columns)
+                first = micro_batch.next_offsets[partition]
+        return named_columns
+
+    def _read(self, ranges: Ranges, named_columns: set[str]) -> tuple[Reader, MicroBatch]:
+        """Read records as rows, after adding the columns that they name to `named_columns`."""
+        spec = self._context.spec
+        writable = {column.name for column in self._target.written}
+        while True:
+            reader = Reader(spec, with_source_columns(spec, self._target, named_columns), self._cursor.scan)
+            micro_batch = reader.read(ranges)
+            new_columns = writable.intersection(reader.unmapped_fields) - named_columns
+            if spec.columns is not None or not new_columns:
+                return reader, micro_batch
+            named_columns |= new_columns
 
     def _check_selected_columns(self) -> bool:
         """Fail if `columns` names a field that the captured table lacks. Return whether that could be checked."""

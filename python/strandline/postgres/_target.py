@@ -75,7 +75,8 @@ class Target:
     @property
     def is_staged(self) -> bool:
         """Whether rows go through the temporary table."""
-        return bool(self.key) or any(column.type == TIMESTAMP for column in self.written)
+        # COPY requires at least one column.
+        return bool(self.key) or not self.written or any(column.type == TIMESTAMP for column in self.written)
 
 
 def oid_of(db: Connection, table: str) -> int | None:
@@ -135,9 +136,9 @@ def missing_index(db: Connection, target: Target) -> str | None:
 def create_stage(db: Connection, target: Target) -> None:
     """Create the temporary staging table, if the target needs one."""
     if target.is_staged:
-        columns = ", ".join(f"c{index} {column.staged_type}" for index, column in enumerate(target.written))
+        columns = "".join(f"c{index} {column.staged_type}, " for index, column in enumerate(target.written))
         db.execute(f"DROP TABLE IF EXISTS {STAGE}")
-        db.execute(f"CREATE TABLE {STAGE} ({columns}, deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
+        db.execute(f"CREATE TABLE {STAGE} ({columns}deleted boolean, turn bigint) ON COMMIT DELETE ROWS")
 
 
 def truncate_stage(db: Connection, target: Target) -> None:
@@ -191,7 +192,8 @@ def _from_stage(target: Target, *, has_deletes: bool) -> list[str]:
     table = quoted(target.schema, target.name)
     names = ", ".join(quoted(column.name) for column in target.written)
     staged = {column.name: f"c{index}" for index, column in enumerate(target.written)}
-    insert = f"INSERT INTO {table} ({names}) OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
+    destination = f"{table} ({names})" if names else table
+    insert = f"INSERT INTO {destination} OVERRIDING SYSTEM VALUE SELECT {', '.join(staged.values())} FROM"
     if not target.key:
         return [f"{insert} {STAGE}"]
 

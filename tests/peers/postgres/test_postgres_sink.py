@@ -58,6 +58,46 @@ def test_json_is_written_as_it_was_sent(case: Case) -> None:
     assert case.cluster.admin().list_offsets(case.name)[sl.TopicPartition(case.name, 0)].offset == 3
 
 
+def test_an_upsert_writes_only_the_columns_that_records_have_named(case: Case) -> None:
+    case.db("CREATE TABLE t (id int PRIMARY KEY, name text, notes text, tier text NOT NULL DEFAULT 'basic')")
+    case.db("INSERT INTO t VALUES (1, 'Ada', 'pays by invoice', 'gold')")
+
+    case.send({"id": 1, "name": "Ada L."}, {"id": 2, "name": "Grace"})
+    case.run(key="id")
+    assert case.rows() == [(1, "Ada L.", "pays by invoice", "gold"), (2, "Grace", None, "basic")]
+
+    # The source has `name`, so a later run treats it as null if it is omitted. An explicit null names a column too.
+    case.send({"id": 1, "notes": None})
+    case.run(key="id")
+    assert case.rows() == [(1, None, None, "gold"), (2, "Grace", None, "basic")]
+
+
+def test_a_checkpoint_without_named_columns_finds_them_in_earlier_records(case: Case) -> None:
+    case.db("CREATE TABLE t (id int PRIMARY KEY, name text, tier text DEFAULT 'basic')")
+    case.send({"id": 1, "name": "Ada"})
+    case.run(key="id", columns=["id", "name"])
+
+    case.send({"id": 1})
+    case.run(key="id")
+    assert case.rows() == [(1, None, "basic")]
+
+
+@pytest.mark.parametrize("value_format", ["json", "avro"])
+def test_an_insert_leaves_unnamed_columns_to_their_defaults(case: Case, value_format: Any) -> None:
+    case.db("CREATE TABLE t (id serial, n int)")
+    with case.cluster.producer() as producer:
+        producer.send_table(case.name, pa.table({"n": [5, 6]}), value_format=value_format)
+    case.run()
+    assert case.rows() == [(1, 5), (2, 6)]
+
+
+def test_a_record_without_fields_inserts_the_defaults(case: Case) -> None:
+    case.db("CREATE TABLE t (id serial, n int)")
+    case.send({}, {"n": 5})
+    case.run(batch_rows=1)
+    assert case.rows() == [(1, None), (2, 5)]
+
+
 def test_columns_option_maps_value_fields_and_record_metadata(case: Case) -> None:
     case.db("CREATE TABLE t (id serial, user_id int, at timestamptz, k text, place bigint, tier text DEFAULT 'basic')")
     case.cluster.create_topic(case.name, retention_ms=-1)
