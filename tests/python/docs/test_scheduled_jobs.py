@@ -1,6 +1,7 @@
 """The scripts of the guide to scheduled jobs keep their guarantees."""
 
 import importlib.util
+import pickle
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -104,3 +105,4 @@ def test_the_dagster_assets_commit_after_storing(
             send(cluster, numbers)
             assert materialize()
     assert sorted(stored) == list(range(7))
+    assert pickle.loads((tmp_path / "storage" / "new_trips").read_bytes()) == {0: (3, 4), 1: (3, 3)}
