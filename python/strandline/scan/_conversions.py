@@ -89,8 +89,8 @@ class ScanConversions:
     def to_batches(self, *, progress: Progress = False) -> Iterator[pyarrow.RecordBatch]:
         """Iterate over the scan in record batches, keeping only a few in memory at a time.
 
-        All batches share the scan's `schema`. JSON fields that are not in the schema are omitted, and
-        listed in a warning at the end.
+        All batches share the scan's `schema`. If it was inferred, and a record has a field that the sample
+        lacked, iteration raises `ValueError`.
 
         Parameters
         ----------

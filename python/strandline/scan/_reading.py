@@ -151,8 +151,18 @@ def _placeholder_rows(count: int) -> pyarrow.Table:
     return rows
 
 
+def require_all_fields(scan: NativeScan, reader: NativeBatches) -> None:
+    """Raise if the batches so far omit a field that the inferred schema lacks."""
+    if scan.is_inferred and (fields := reader.left_out):
+        raise ValueError(
+            f"records in {scan.topic} contain fields that are missing from the inferred schema: "
+            f"{', '.join(fields[:10])}; pass a schema that includes them, select fields with columns=, or read "
+            "everything in one call (to_pyarrow, to_polars, to_pandas)"
+        )
+
+
 def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
-    """Yield batches for a query. Raise if a valid value was replaced by null, which the query result would hide."""
+    """Yield batches for a query. Raise if a value was omitted or replaced by null, which the result would hide."""
     reader = scan.batches(views)
     for batch in reader:
         if reader.has_lost_values:
@@ -160,6 +170,7 @@ def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
                 f"a value in topic {scan.topic} does not match the type inferred from other records, and the scan "
                 "is too large to check in advance: pass a schema that covers all values"
             )
+        require_all_fields(scan, reader)
         yield batch
 
 

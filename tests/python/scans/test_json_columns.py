@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import duckdb
 import pandas as pd
 import polars as pl
 import pyarrow as pa
@@ -70,8 +71,8 @@ def test_values_outside_sample_are_read_exactly(
     assert len(frame) == MANY + 1
 
 
-def test_unsampled_field_becomes_a_column_or_warns_once(
-    sent: Callable[..., sl.Topic], tmp_path: Path, cluster: sl.Cluster
+def test_unsampled_field_becomes_a_column_or_is_reported(
+    sent: Callable[..., sl.Topic], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     values = ['{"id":1,"at":{"x":1}}'] * MANY
     topic = sent(*values[:500], '{"id":2,"at":{"x":1,"y":2},"timestamp":"new"}', *values[500:])
@@ -83,7 +84,13 @@ def test_unsampled_field_becomes_a_column_or_warns_once(
     assert scan.write_parquet(tmp_path / "all.parquet") == MANY + 1
     assert pq.read_schema(tmp_path / "all.parquet").names == ["offset", "id", "at", "timestamp"]
     # The columns of a reader that returns batches are fixed when it starts.
-    for read in (lambda: list(scan.to_batches()), lambda: pa.table(scan), lambda: pl.DataFrame(scan)):
+    with pytest.raises(ValueError, match=r"missing from the inferred schema: at\.y, timestamp; pass a schema"):
+        list(scan.to_batches())
+    with monkeypatch.context() as patch:
+        patch.setattr("strandline.scan._reading._CHECKED_BYTES", 0)
+        with pytest.raises(duckdb.Error, match="missing from the inferred schema"):
+            scan.to_duckdb().fetchall()
+    for read in (lambda: pa.table(scan), lambda: pl.DataFrame(scan)):
         with pytest.warns(
             UserWarning, match=r"missing from the inferred schema.*: at\.y \(1 record\), timestamp \(1 record\)"
         ) as caught:
