@@ -136,7 +136,7 @@ def _with_event_time(name: str, rows: Rows, table: pa.Table, path_columns: list[
             f"column {column!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
         )
 
-    table = table.append_column(TIME, _times(name, table, column, rows.unit))
+    table = table.append_column(TIME, _times(name, table, column, rows.unit, texts.get(column)))
     # `TIME` is rounded to milliseconds, so also keep the original values.
     if rows.unit is not None or column in path_columns:
         table = table.append_column(EXACT, table[column])
@@ -164,18 +164,29 @@ def _selected_sources(name: str, table: pa.Table, columns: dict[str, str], lacks
     return sources
 
 
-def _times(name: str, table: pa.Table, column: str | None, unit: str | None) -> Any:
-    """Return a time column as epoch milliseconds, or nulls if `column` is `None`."""
+def _times(name: str, table: pa.Table, column: str | None, unit: str | None, texts: Any = None) -> Any:
+    """Return a time column as epoch milliseconds, or nulls if `column` is `None`. `texts` is its unparsed form."""
     if column is None:
         return pa.nulls(table.num_rows, pa.int64())
     times = millis_of(table[column], unit)
-    if unit is None and (pc.max(times).as_py() or 0) in _SECONDS:
+    if (
+        unit is None
+        and (pc.max(times).as_py() or 0) in _SECONDS
+        and _has_numbers(table[column] if texts is None else texts)
+    ):
         message = (
-            f"column {column!r} of input {name!r} contains 10-digit timestamps, which are read as milliseconds and "
-            "fall in 1970"
+            f"column {column!r} of input {name!r} contains 10-digit timestamps, which would be read as milliseconds "
+            "and fall in 1970"
         )
-        warnings.warn(f'{message}: pass unit="s" to read them as seconds', stacklevel=1)
+        raise PipelineError(f'{message}: pass unit="s" to read them as seconds, or unit="ms" if that is intended')
     return times
+
+
+def _has_numbers(times: Any) -> bool:
+    """Return whether a time column contains numbers, which have no unit of their own."""
+    if is_text(times.type):
+        return bool(pc.any(pc.match_substring_regex(times.cast(pa.large_string()), r"^[\d.]{10,}$")).as_py())
+    return not pa.types.is_temporal(times.type)
 
 
 def _reject_ambiguous_names(spec: Spec, name: str, columns: list[str]) -> None:

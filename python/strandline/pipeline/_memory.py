@@ -7,7 +7,6 @@ between two of its rows.
 
 from __future__ import annotations
 
-import warnings
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -192,7 +191,7 @@ class StateStore:
         is_keyed = not spans[KEY].null_count
         changes = [] if result is None or not result.num_rows else [self._result_to_changes(name, result)]
         if changes and is_keyed and call.count:
-            self._warn_of_unseen(name, changes[0], spans)
+            self._require_seen(name, changes[0], spans)
 
         if state.ttl is not None and is_keyed:
             # Every input row renews its key's `ttl`, even if the result does not update that key.
@@ -234,12 +233,14 @@ class StateStore:
         }
         return pa.table(columns | internal)
 
-    def _warn_of_unseen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
+    def _require_seen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
         replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
         if self.rows[name].has_others(replaced, spans[KEY]):
-            message = f"pipeline {self.spec.name!r} replaces a row of state {name!r} that its query did not receive"
+            message = (
+                f"pipeline {self.spec.name!r} would replace a row of state {name!r} that its query did not receive"
+            )
             advice = "each call receives only the state for its input keys, so rename a key that the query computes"
-            warnings.warn(f"{message}: {advice}", stacklevel=1)
+            raise PipelineError(f"{message}: {advice}")
 
 
 def replayed(spec: Spec, calls: Iterable[Call], empty: Tables, run: Callable[[Call, Tables], Tables]) -> Tables:

@@ -136,7 +136,6 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
     [
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
         ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
-        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "to read them as seconds"),
         ("FROM events", [{"at": 1}], {"window": None}, "not merged by time"),
     ],
 )
@@ -152,6 +151,8 @@ def test_a_run_warns_of_a_likely_mistake(
     ("query", "rows", "message"),
     [
         ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], "group by window_start"),
+        ("SELECT ts FROM events", [{"ts": 1.7e9}], "to read them as seconds"),
+        ("SELECT ts FROM events", [{"ts": "1700000000"}], "to read them as seconds"),
         ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], '"value.key"'),
         ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], "is a field, not the end"),
     ],

@@ -155,7 +155,7 @@ def test_state_misuse_produces_specific_errors() -> None:
     ]:
         with pytest.raises(sl.PipelineError, match=message):
             applied({"totals": query}, frame, states=states)
-    with pytest.warns(UserWarning, match="that its query did not receive"):
+    with pytest.raises(sl.PipelineError, match="that its query did not receive"):
         applied({"totals": "SELECT lower(user) AS user, 1 AS n FROM a"}, frame, states=states)
     with pytest.raises(sl.PipelineError, match="has a column 'gone'"):
         applied({"totals": ADD}, frame, states=states, tombstones="gone")
