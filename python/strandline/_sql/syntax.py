@@ -101,7 +101,7 @@ def references_to(duckdb: Any, query: str, read: Reads, table: Name) -> TableRef
             if name not in other_tables:
                 qualifiers.update([node["alias"].lower(), *name])
 
-    names = set()
+    names: set[str] = set()
     for node in nodes(read.trees):
         names.update(column.lower() for column in node.get("using_columns", ()))
         if node.get("class") == "COLUMN_REF":

@@ -176,7 +176,7 @@ def test_parse_times_accepts_iso_8601_variants_and_epoch_millis() -> None:
         "20240102T1400+0200": noon,
         "20240102T070000,5-05": noon.replace(microsecond=500_000),
         "2024-01-02t12:00:00z": noon,
-        "2024-01-02 12:00:00,1234567891": noon.replace(microsecond=123_456),
+        "2024-01-02 12:00:00,1234567891": pd.Timestamp("2024-01-02 12:00:00.123456789Z"),
         "2024-01-02T13:00+01:00": noon,
         "2024-01-02 12:00:00 UTC": noon,
         "20240102": noon.replace(hour=0),
@@ -297,8 +297,10 @@ def test_deleted_state_topic_fails_and_reset_avoids_duplicates(cluster: sl.Clust
     job.reset(sl.committed("p"))
     assert run(cluster, window=None) == [1, 2]
     cluster.topic("p-state").delete()
-    with pytest.warns(UserWarning, match="may write duplicate results"):
+    with pytest.raises(sl.PipelineError, match="topic out already contains records"):
         run(cluster, window=None)
+    with pytest.warns(UserWarning, match="may write duplicate results"):
+        run(cluster, window=None, start="earliest")
 
 
 def test_closed_error_raised_by_the_query_is_not_swallowed(cluster: sl.Cluster) -> None:

@@ -183,9 +183,9 @@ def test_invalid_record_stops_view_with_the_same_error_as_sql(cluster: sl.Cluste
     assert "is read as text" in str(view_error.value)
 
 
-def test_view_warns_when_comparing_timestamps_as_strings(cluster: sl.Cluster) -> None:
+def test_view_raises_when_comparing_timestamps_as_strings(cluster: sl.Cluster) -> None:
     put(cluster, "clicks", {1: {"day": "2026-03-02T00:00:00"}})
-    with pytest.warns(UserWarning, match="parse_dates=True"):
+    with pytest.raises(sl.JobError, match="parse_dates=True"):
         cluster.view("v", "SELECT count(*) AS n FROM clicks WHERE day = '2026-03-02'").run(until="latest")
 
 
