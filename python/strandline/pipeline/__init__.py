@@ -98,7 +98,7 @@ def rows(
     time : str, default "timestamp"
         The event time column: a timestamp, date, ISO 8601 string or number. The default is the record timestamp. Use a
         path such as "meta.at" for a nested field. Without a window, rows from different partitions are merged in event
-        time order.
+        time order. If the values have a field named `timestamp`, pass "value.timestamp" or "record:timestamp".
     unit : {"s", "ms", "us", "ns"}, optional
         The unit of a numeric `time` column, counted from the Unix epoch. Values may be fractional. The default is
         milliseconds.
@@ -145,7 +145,9 @@ def rows(
         parse_dates=parse_dates,
         errors=errors,
     )
-    return Rows(topic, time, millis("before", before), millis("after", after), options, unit)
+    is_record_time = time == "record:timestamp"
+    time = "timestamp" if is_record_time else time
+    return Rows(topic, time, millis("before", before), millis("after", after), options, unit, is_record_time)
 
 
 @older_names(value="value_format")
@@ -367,17 +369,21 @@ class Pipeline(BaseJob[PipelineStatus]):
         How often a new hopping window starts. The query receives a row once per window that contains it.
     zone : str or ZoneInfo, optional
         The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
-    lateness : float, str or timedelta, default "0s"
-        How far out of order the rows within a partition may be.
+    lateness : float, str or timedelta, optional
+        How far out of order the rows within a partition may be. Later rows go to the topic `NAME-rejected`. A
+        continuous run with a window requires it. Without it, a run with `until` accepts rows in any order, and raises
+        if a row belongs to a window that an earlier run has closed.
     idle : float, str, timedelta or None, default "30s"
         How long to wait for a partition that has no new records before closing windows without it.
-    start : position, default "earliest"
+    start : position, optional
         Where to start if there is no checkpoint. Records before this position are skipped, even if they arrive after
-        the run starts. When windows use record timestamps, a start time is rounded down to a window boundary.
+        the run starts. When windows use record timestamps, a start time is rounded down to a window boundary. By
+        default, a new pipeline starts at the earliest records, and raises if an output topic already contains records.
     batch_rows : int, default 250000
         The maximum number of rows per micro-batch.
     memory : int or str, default "2GiB"
-        The memory limit for rows in open windows. A micro-batch is limited to an eighth of it, between 1 and 64 MiB.
+        The memory limit for rows in open windows. Without `lateness`, that includes every row that a run reads. A
+        micro-batch is limited to an eighth of it, between 1 and 64 MiB.
     """
 
     _kind = "pipeline"
@@ -400,9 +406,9 @@ class Pipeline(BaseJob[PipelineStatus]):
         window: Duration | Sessions | None = None,
         every: Duration | None = None,
         zone: str | ZoneInfo | None = None,
-        lateness: Duration = "0s",
+        lateness: Duration | None = None,
         idle: Duration | None = "30s",
-        start: Position = "earliest",
+        start: Position | None = None,
         batch_rows: int = 250_000,
         memory: Size = 2 << 30,
     ) -> None:
@@ -425,9 +431,11 @@ class Pipeline(BaseJob[PipelineStatus]):
             value_format=value_format,
             output_schema=output_schema,
             **windows_of_arguments(window, every, zone),
-            lateness=millis("lateness", lateness),
+            lateness=0 if lateness is None else millis("lateness", lateness),
+            accepts_any_order=window is not None and lateness is None,
             idle=None if idle is None else millis("idle", idle),
-            start=start,
+            start="earliest" if start is None else start,
+            has_explicit_start=start is not None,
             batch_rows=int(batch_rows),
             memory=convert.size("memory", memory),
         )
@@ -453,6 +461,10 @@ class Pipeline(BaseJob[PipelineStatus]):
         from strandline.pipeline._runner import Runner
 
         return Runner(self._spec, self._query(), self._client, until, checks_batching=self._checks_batching)
+
+    def _check_continuous_run(self) -> None:
+        if self._spec.accepts_any_order:
+            raise self._spec.needs_lateness()
 
     def _with_check(self, check: bool) -> Pipeline:
         pipeline = copy.copy(self)
@@ -575,8 +587,8 @@ class Pipeline(BaseJob[PipelineStatus]):
             Return once all existing records are read. "latest" leaves windows open for the next run. "end" closes them,
             so rows that arrive for them afterwards are late. Without `until`, the pipeline waits for missing inputs.
         check : bool, default True
-            Repeat the first calls of a new query on smaller batches, and warn if the results differ. Pass `False` for
-            a function that is expensive or random, such as a sampling model.
+            Repeat the first calls of a new query on smaller batches, and raise if the results differ. Pass `False` for
+            a query that is expensive or random, such as a sampling model.
 
         Returns
         -------
@@ -586,7 +598,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         Raises
         ------
         PipelineError
-            If another process takes over, or the checkpoint cannot be resumed.
+            If another process takes over, or the checkpoint cannot be resumed. Without `lateness`, a windowed pipeline
+            also raises if `until` is omitted, or if it cannot count a row.
         """
         return BaseJob.run(self._with_check(check), until)
 
@@ -598,8 +611,8 @@ class Pipeline(BaseJob[PipelineStatus]):
         Parameters
         ----------
         check : bool, default True
-            Repeat the first calls of a new query on smaller batches, and warn if the results differ. Pass `False` for
-            a function that is expensive or random, such as a sampling model.
+            Repeat the first calls of a new query on smaller batches, and raise if the results differ. Pass `False` for
+            a query that is expensive or random, such as a sampling model.
 
         Returns
         -------

@@ -12,6 +12,7 @@ from urllib.request import urlopen
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
@@ -65,7 +66,12 @@ def test_windows_table_includes_empty_windows(cluster: sl.Cluster) -> None:
 @pytest.mark.filterwarnings("ignore:the query of pipeline .* would depend on timing")
 def test_a_function_can_write_several_topics(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
-    run(cluster, lambda events: {"out": copy(events)[:1], "rest": copy(events)[1:]}, window=None, output=None)
+
+    def split(events: Any) -> Any:
+        is_first = pc.equal(events["ts"], 1)
+        return {"out": copy(events).filter(is_first), "rest": copy(events).filter(pc.invert(is_first))}
+
+    run(cluster, split, window=None, output=None)
     assert (written(cluster), written(cluster, "rest")) == ([1], [2])
 
 
@@ -158,7 +164,9 @@ def test_preview_rejects_query_that_depends_on_batch_boundaries(cluster: sl.Clus
 
 
 def test_apply_needs_no_cluster_and_reports_rejected_rows() -> None:
-    sums = sl.Pipeline(None, "p", with_polars, inputs={"events": sl.rows("in", time="ts")}, window="1s", output="out")
+    sums = sl.Pipeline(
+        None, "p", with_polars, inputs={"events": sl.rows("in", time="ts")}, window="1s", lateness=0, output="out"
+    )
     with pytest.warns(UserWarning, match="rejects 1 of 3 rows: 1 late"):
         assert sums.apply({"events": pl.DataFrame({"ts": [100, 1100, 200]})})["ts"].to_list() == [100, 1100]
 
@@ -187,7 +195,7 @@ def write_job_file(cluster: sl.Cluster, directory: Path) -> str:
     (directory / "job.py").write_text(f"""import strandline as sl
 job = sl.connect({cluster.bootstrap_servers!r}).pipeline(
     "p", lambda events: events.select(["ts"]), inputs={{"events": sl.rows("in", time="ts")}},
-    window="1s", idle=None, output="out", batch_rows=20)
+    window="1s", lateness=0, idle=None, output="out", batch_rows=20)
 """)
     return str(directory / "job.py")
 

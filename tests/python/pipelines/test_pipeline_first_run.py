@@ -134,12 +134,8 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
 @pytest.mark.parametrize(
     ("query", "rows", "options", "message"),
     [
-        ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], {}, "group by window_start"),
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
         ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
-        ("SELECT ts FROM events", [{"ts": 1.7e9}], {}, "to read them as seconds"),
-        ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], {}, '"value.key"'),
-        ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], {}, "is a field, not the end"),
         ("FROM events", [{"at": 1}], {"window": None}, "not merged by time"),
     ],
 )
@@ -151,9 +147,28 @@ def test_a_run_warns_of_a_likely_mistake(
         pipeline(cluster, query, inputs=INFERRED, **options).run(until="latest")
 
 
-def test_aggregate_without_window_warns_with_single_row_batches(cluster: sl.Cluster) -> None:
+@pytest.mark.parametrize(
+    ("query", "rows", "message"),
+    [
+        ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], "group by window_start"),
+        ("SELECT ts FROM events", [{"ts": 1.7e9}], "to read them as seconds"),
+        ("SELECT ts FROM events", [{"ts": "1700000000"}], "to read them as seconds"),
+        ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], '"value.key"'),
+        ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], "is a field, not the end"),
+    ],
+)
+def test_a_run_raises_instead_of_writing_a_wrong_result(
+    cluster: sl.Cluster, query: str, rows: Any, message: str
+) -> None:
+    put(cluster, *rows)
+    with pytest.raises(sl.PipelineError, match=message):
+        pipeline(cluster, query, inputs=INFERRED).run(until="latest")
+    assert cluster.topic("out").record_count == 0
+
+
+def test_aggregate_without_window_raises_with_single_row_batches(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
-    with pytest.warns(UserWarning, match="aggregates need a window"):
+    with pytest.raises(sl.PipelineError, match="aggregates need a window"):
         run(cluster, "SELECT count(*) AS ts FROM events", window=None, batch_rows=1)
 
 

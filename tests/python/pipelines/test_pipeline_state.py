@@ -4,7 +4,6 @@ import datetime as dt
 import math
 import pickle
 import random
-import warnings
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from decimal import Decimal
@@ -156,7 +155,7 @@ def test_state_misuse_produces_specific_errors() -> None:
     ]:
         with pytest.raises(sl.PipelineError, match=message):
             applied({"totals": query}, frame, states=states)
-    with pytest.warns(UserWarning, match="that its query did not receive"):
+    with pytest.raises(sl.PipelineError, match="that its query did not receive"):
         applied({"totals": "SELECT lower(user) AS user, 1 AS n FROM a"}, frame, states=states)
     with pytest.raises(sl.PipelineError, match="has a column 'gone'"):
         applied({"totals": ADD}, frame, states=states, tombstones="gone")
@@ -247,7 +246,7 @@ def test_row_at_session_end_starts_the_next_session() -> None:
 def test_restart_continues_after_session_split_at_maximum_length(own: sl.Cluster) -> None:
     # Because user `y` has an open session, each restart rereads part of user `x`'s closed session.
     window, inputs = sl.sessions("1s", by="user", longest="2s"), {"a": sl.rows("a", time="ts")}
-    visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, output="out", idle=None)
+    visits = own.pipeline("p", BOUNDS, inputs=inputs, window=window, lateness=0, output="out", idle=None)
     for events in ([("x", 0), ("x", 900), ("y", 1500), ("x", 1800), ("x", 2100)], [("x", 2900)]):
         feed(own, *({"user": user, "ts": time} for user, time in events))
         visits.run(until="latest")
@@ -266,7 +265,7 @@ def test_sessions_and_overlapping_windows_propagate_watermarks(own: sl.Cluster, 
     query = "SELECT window_start AS at, user FROM a GROUP BY ALL"
     first = own.pipeline("p", query, inputs={"a": sl.rows("a", time="ts")}, output="out", idle=None, **options)
     inputs = {"a": sl.rows("out", time="at")}
-    second = own.pipeline("q", BOUNDS, inputs=inputs, window="1s", output="counts", idle=None)
+    second = own.pipeline("q", BOUNDS, inputs=inputs, window="1s", lateness=0, output="counts", idle=None)
     for times in (range(5000, 9000, 500), range(9000, 12_000, 500)):
         feed(own, *({"user": user, "ts": time} for time in times for user in ("long", f"u{time}")))
         first.run(until="latest")
@@ -346,7 +345,7 @@ def test_status_names_the_partition_the_pipeline_waits_for(own: sl.Cluster, capl
 @pytest.mark.matrix
 @pytest.mark.parametrize("key", ["id", "who"])
 @pytest.mark.parametrize("has_users_first", [False, True])
-def test_run_warns_if_lookup_by_key_hides_state_rows_from_the_query(
+def test_run_raises_if_lookup_by_key_hides_state_rows_from_the_query(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], key: str, has_users_first: bool
 ) -> None:
     users, orders = new_topic(retention_ms=-1), new_topic()
@@ -362,16 +361,17 @@ def test_run_warns_if_lookup_by_key_hides_state_rows_from_the_query(
         known: sl.state(key=key, schema={key: pa.int64(), "name": pa.string()}),
     }
     pipeline = cluster.pipeline(users.name, query, inputs=inputs)
-    with cluster.producer() as producer, warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("always", UserWarning)
+    with cluster.producer() as producer:
         producer.send_table(users, [{"id": n, "name": f"user {n}", "at": 1} for n in range(5)], timestamp="at")
         if has_users_first:
             pipeline.run(until="latest")
         producer.send_table(orders, [{"id": 100 + n, "buyer": n % 5} for n in range(20)])
-        pipeline.run(until="latest")
-    assert ["only the state rows for its own keys" in str(warning.message) for warning in caught] == [True] * (
-        key == "id"
-    )
+
+    if key == "id":
+        with pytest.raises(sl.PipelineError, match="only the state rows for its own keys"):
+            pipeline.run(until="latest")
+    else:
+        assert pipeline.run(until="latest").written == 20
 
 
 def test_error_for_lag_function_suggests_sl_state(cluster: sl.Cluster, topic: sl.Topic) -> None:
