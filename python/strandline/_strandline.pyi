@@ -709,9 +709,9 @@ class _Connected:
         window: Duration | Sessions | None = None,
         every: Duration | None = None,
         zone: str | ZoneInfo | None = None,
-        lateness: Duration = "0s",
+        lateness: Duration | None = None,
         idle: Duration | None = "30s",
-        start: Position = "earliest",
+        start: Position | None = None,
         batch_rows: int = 250_000,
         memory: Size = 2147483648,
     ) -> Pipeline:
@@ -997,7 +997,7 @@ class _Connected:
         schema: ReadSchema | None = None,
         key_schema: ReadSchema | None = None,
         errors: Literal["raise", "reject"] = "raise",
-        start: Position = "earliest",
+        start: Position | None = None,
         batch_rows: int = 250_000,
     ) -> Sink:
         """Create a job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
@@ -7554,9 +7554,6 @@ class NativeScan:
     @property
     def has_failed(self) -> bool:
         """Whether a read has failed."""
-    @property
-    def is_strict(self) -> bool:
-        """Whether the scan was created with `strict=True`."""
     def mark_failed(self) -> None:
         """Record that a read has failed, so that the rows received so far are not committed."""
     def mark_handed_out(self) -> None:

@@ -428,12 +428,6 @@ impl NativeScan {
         self.tracker.as_ref().is_some_and(ReadTracker::has_failed)
     }
 
-    /// Whether the scan was created with `strict=True`.
-    #[getter]
-    fn is_strict(&self) -> bool {
-        self.range_check.is_strict
-    }
-
     /// Record that a read has failed, so that the rows received so far are not committed.
     fn mark_failed(&self) {
         self.tracker.iter().for_each(ReadTracker::note_failure);
