@@ -2876,7 +2876,7 @@ class Producer(_Producers):
             a key are spread across partitions.
         timestamp : int, datetime, date or str, optional
             Event time, as milliseconds since the Unix epoch, an ISO 8601 string, or a Python, pandas or
-            NumPy date or datetime. Times without a time zone are treated as UTC. Defaults to the current
+            NumPy date or datetime. A datetime needs a zone; other times are UTC. Defaults to the current
             time. The producer warns once per topic if a timestamp is older than the retention period.
         headers : dict or list of tuple, optional
             Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,
@@ -3187,7 +3187,7 @@ class AsyncProducer(_Producers):
             a key are spread across partitions.
         timestamp : int, datetime, date or str, optional
             Event time, as milliseconds since the Unix epoch, an ISO 8601 string, or a Python, pandas or
-            NumPy date or datetime. Times without a time zone are treated as UTC. Defaults to the current
+            NumPy date or datetime. A datetime needs a zone; other times are UTC. Defaults to the current
             time. The producer warns once per topic if a timestamp is older than the retention period.
         headers : dict or list of tuple, optional
             Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,
@@ -4081,7 +4081,7 @@ class _Consumers:
         ----------
         timestamp : int, datetime, date or str
             Time to seek to. Integers are milliseconds since the Unix epoch, and strings are ISO 8601. Times
-            without a time zone are treated as UTC.
+            need a zone if they are datetimes, and are otherwise UTC.
         partitions : list of TopicPartition, optional
             Partitions to seek in. Defaults to all assigned partitions.
         """
@@ -4236,7 +4236,7 @@ class _Consumers:
         ----------
         timestamps : dict of TopicPartition to int, datetime, date or str
             Time to look up in each partition. Integers are milliseconds since the Unix epoch, and strings
-            are ISO 8601. Times without a time zone are treated as UTC.
+            are ISO 8601. A datetime needs a zone; other times are UTC.
 
         Returns
         -------
@@ -6974,7 +6974,7 @@ class _Admins:
         ----------
         timestamps : dict of TopicPartition to int, datetime, date or str
             Time to look up in each partition. Integers are milliseconds since the Unix epoch, and strings
-            are ISO 8601. Times without a time zone are treated as UTC.
+            are ISO 8601. A datetime needs a zone; other times are UTC.
 
         Returns
         -------

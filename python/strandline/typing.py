@@ -34,7 +34,7 @@ Size: TypeAlias = int | str
 Moment: TypeAlias = int | date | str
 """A point in time: milliseconds since the Unix epoch, a `datetime`, a `date` or an ISO 8601 string.
 
-Times without a time zone are treated as UTC.
+A datetime needs a zone; other times are UTC.
 """
 
 Position: TypeAlias = (

@@ -386,7 +386,7 @@ class Scan(ScanConversions):
         ----------
         timestamp : int, datetime, date or str
             Earliest timestamp to include. Integers are milliseconds since the Unix epoch, and strings are
-            ISO 8601. Times without a time zone are treated as UTC.
+            ISO 8601. A datetime needs a zone; other times are UTC.
 
         Returns
         -------

@@ -346,7 +346,7 @@ faces! {
         ///     a key are spread across partitions.
         /// timestamp : int, datetime, date or str, optional
         ///     Event time, as milliseconds since the Unix epoch, an ISO 8601 string, or a Python, pandas or
-        ///     NumPy date or datetime. Times without a time zone are treated as UTC. Defaults to the current
+        ///     NumPy date or datetime. A datetime needs a zone; other times are UTC. Defaults to the current
         ///     time. The producer warns once per topic if a timestamp is older than the retention period.
         /// headers : dict or list of tuple, optional
         ///     Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,
@@ -528,7 +528,7 @@ faces! {
         ///     a key are spread across partitions.
         /// timestamp : int, datetime, date or str, optional
         ///     Event time, as milliseconds since the Unix epoch, an ISO 8601 string, or a Python, pandas or
-        ///     NumPy date or datetime. Times without a time zone are treated as UTC. Defaults to the current
+        ///     NumPy date or datetime. A datetime needs a zone; other times are UTC. Defaults to the current
         ///     time. The producer warns once per topic if a timestamp is older than the retention period.
         /// headers : dict or list of tuple, optional
         ///     Record headers, as a dict or `(name, value)` pairs. Names are strings, and values are `bytes`,

@@ -296,7 +296,8 @@ pub fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
 /// | input | interpreted as |
 /// |---|---|
 /// | `int`, or a string of digits | milliseconds since the Unix epoch |
-/// | `datetime`, `pandas.Timestamp`, `numpy.datetime64` | that instant, in UTC if it has no time zone |
+/// | `datetime`, `pandas.Timestamp` | that instant. It needs a time zone, unless the local zone is UTC |
+/// | `numpy.datetime64` | that instant in UTC |
 /// | `date` | midnight UTC |
 /// | ISO 8601 string | that instant, in UTC if it has no time zone |
 ///
@@ -324,6 +325,11 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
             None => class.call_method1("fromisoformat", (text,)).map_err(|_| type_error())?,
         }
     } else if value.is_instance(&class)? {
+        // pandas' NaT is a datetime that differs from itself.
+        if value.ne(value)? {
+            return Err(type_error());
+        }
+        require_time_zone(value)?;
         value.clone()
     } else if value.is_instance(&module.getattr("date")?)? {
         class.call_method1("fromisoformat", (value.call_method0("isoformat")?,))?
@@ -348,6 +354,23 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     let since = moment.sub(class.call1((1970, 1, 1, 0, 0, 0, 0, utc))?)?;
     let millisecond = module.getattr("timedelta")?.call1((0, 0, 1000))?;
     since.floor_div(millisecond)?.extract().map_err(|_| type_error())
+}
+
+/// Rejects a naive `datetime` unless the local zone is UTC, because `now()` and `utcnow()` both return one.
+fn require_time_zone(moment: &Bound<'_, PyAny>) -> PyResult<()> {
+    if !moment.getattr("tzinfo")?.is_none() {
+        return Ok(());
+    }
+
+    let time = moment.py().import("time")?;
+    let has_utc_offset = time.getattr("timezone")?.is_truthy()? || time.getattr("altzone")?.is_truthy()?;
+    if !has_utc_offset {
+        return Ok(());
+    }
+    Err(PyValueError::new_err(format!(
+        "the time {moment} has no time zone, so it could be local time or UTC: use datetime.now(timezone.utc), add \
+         .replace(tzinfo=timezone.utc) to a UTC time, or add .astimezone() to a local datetime"
+    )))
 }
 
 /// Parses a timestamp given as text. Returns `None` for a form that only Python's `fromisoformat` may accept.

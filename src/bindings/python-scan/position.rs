@@ -80,6 +80,7 @@ pub fn parse(
 
     match convert::timestamp(given) {
         Ok(timestamp) => Ok(ScanBound::Time(timestamp)),
+        Err(error) if is_datetime(given)? && error.is_instance_of::<PyValueError>(py) => Err(error),
         Err(_) => Err(PyValueError::new_err(format!(
             "{what} is {}: it must be an offset, a dict of partition: offset, a datetime or ISO 8601, a timedelta or a \
              relative time ('90s', '15m', '12h', '7d'), 'earliest', 'latest', or committed(group_id)",
@@ -88,10 +89,14 @@ pub fn parse(
     }
 }
 
+fn is_datetime(given: &Bound<'_, PyAny>) -> PyResult<bool> {
+    given.is_instance(&given.py().import("datetime")?.getattr("datetime")?)
+}
+
 /// Parses a time argument named `what`. It accepts the same time formats as a position, except that an integer is
 /// milliseconds since the Unix epoch.
 pub fn time(origin: &TopicOrigin<'_>, topic: &str, given: &Bound<'_, PyAny>, what: &str) -> PyResult<i64> {
-    if convert::is_integer(given)? {
+    if convert::is_integer(given)? || is_datetime(given)? {
         return convert::timestamp(given);
     }
     match parse(origin, topic, None, given, what) {

@@ -63,11 +63,9 @@ MOMENTS: list[Any] = [
     datetime(2013, 1, 1, 5, 0, tzinfo=timezone(timedelta(hours=-5))),
     "2013-01-01T10:00:00Z",
     "2013-01-01T05:00-05:00",
-    # Values without a time zone are interpreted as UTC, regardless of their type.
-    TEN,
+    # Strings and NumPy values without a time zone are interpreted as UTC.
     "2013-01-01T10:00",
     "2013-01-01 10:00:00.0009",
-    pd.Timestamp(TEN),
     pd.Timestamp(TEN, tz="UTC"),
     np.datetime64(TEN),
     np.datetime64(TEN, "ns"),
@@ -82,6 +80,19 @@ def far_from_utc(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         time.tzset()
         yield
     time.tzset()
+
+
+@pytest.mark.usefixtures("far_from_utc")
+@pytest.mark.parametrize("naive", [TEN, pd.Timestamp(TEN)])
+def test_a_naive_datetime_is_rejected_outside_utc(cluster: sl.Cluster, topic: sl.Topic, naive: datetime) -> None:
+    with cluster.producer() as producer:
+        with pytest.raises(ValueError, match="no time zone"):
+            producer.send(topic.name, b"v", timestamp=naive)
+        with pytest.raises(ValueError, match="no time zone"):
+            topic.scan(start=naive)
+
+        in_utc = naive.replace(tzinfo=timezone.utc)
+        assert producer.send(topic.name, b"v", timestamp=in_utc).result().timestamp == 1_357_034_400_000
 
 
 @pytest.mark.usefixtures("far_from_utc")

@@ -67,7 +67,7 @@ faces! {
         /// ----------
         /// timestamp : int, datetime, date or str
         ///     Time to seek to. Integers are milliseconds since the Unix epoch, and strings are ISO 8601. Times
-        ///     without a time zone are treated as UTC.
+        ///     need a zone if they are datetimes, and are otherwise UTC.
         /// partitions : list of TopicPartition, optional
         ///     Partitions to seek in. Defaults to all assigned partitions.
         #[pyo3(signature = (timestamp, partitions=None))]

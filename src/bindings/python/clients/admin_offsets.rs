@@ -98,7 +98,7 @@ faces! {
         /// ----------
         /// timestamps : dict of TopicPartition to int, datetime, date or str
         ///     Time to look up in each partition. Integers are milliseconds since the Unix epoch, and strings
-        ///     are ISO 8601. Times without a time zone are treated as UTC.
+        ///     are ISO 8601. A datetime needs a zone; other times are UTC.
         ///
         /// Returns
         /// -------
