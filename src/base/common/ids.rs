@@ -41,7 +41,7 @@ impl Uuid {
     /// option.
     pub fn random() -> Uuid {
         loop {
-            let mut bytes: [u8; 16] = rand::random();
+            let mut bytes: [u8; 16] = crate::random::bytes();
             bytes[6] = (bytes[6] & 0x0f) | 0x40;
             bytes[8] = (bytes[8] & 0x3f) | 0x80;
             let id = Uuid(bytes);

@@ -3,9 +3,9 @@
 //! It contains ids and type aliases ([`ids`]), page-aligned buffers ([`buffer`]), timestamp parsing ([`datetime`]),
 //! rate limits ([`quota`] for replication, [`token_bucket`] for clients), offset ranges ([`runs`]), client identities
 //! ([`principal`]), network addresses ([`address`]), the [`clock`], the [`transport`], the [`shutdown`] signal, the
-//! task [`supervisor`], and shared platform-specific code ([`os`]). Two of the three traits that abstract the outside
-//! world are defined here, so that a simulator or a test can replace them. Nothing here depends on brokers, logs or
-//! messages.
+//! task [`supervisor`], [`random`] numbers, and shared platform-specific code ([`os`]). Two of the three traits that
+//! abstract the outside world are defined here, so that a simulator or a test can replace them. Nothing here depends on
+//! brokers, logs or messages.
 
 pub mod address;
 pub mod blocking;
@@ -19,6 +19,7 @@ pub mod numbers;
 pub mod os;
 pub mod principal;
 pub mod quota;
+pub mod random;
 pub mod runs;
 pub mod shutdown;
 pub mod soak;

@@ -5,6 +5,7 @@
 use std::num::NonZeroU32;
 
 use bytes::Bytes;
+use strandline_common::random;
 use strandline_connection::{ClientError, Result};
 use strandline_protocol::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
@@ -86,7 +87,7 @@ impl Admin {
                 continue;
             }
 
-            let salt = rand::random::<[u8; 20]>();
+            let salt = random::bytes::<20>();
             let upsertion = ScramCredentialUpsertion {
                 user: Str::from(user),
                 mechanism: code,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use strandline_common::address::HostPort;
 use strandline_common::datetime::parse_duration_millis;
 use strandline_common::ids::Timestamp;
+use strandline_common::random;
 use strandline_config::client::{self, consumer, producer};
 use strandline_config::listener::SecurityProtocol;
 use strandline_config::security::{self, SecurityConfigReader};
@@ -78,7 +79,7 @@ impl Backoff {
 
     /// Returns the delay after this number of consecutive failures; zero without a failure.
     pub fn after(&self, failures: u32) -> Duration {
-        self.with_jitter(failures, rand::random())
+        self.with_jitter(failures, random::value())
     }
 
     /// Like [`Backoff::after`], but with the given jitter value `part`, from 0 to 1, instead of a random one.

@@ -29,6 +29,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::address::HostPort;
 use strandline_common::ids::{LeaderEpoch, NodeId};
+use strandline_common::random;
 use strandline_common::supervisor::Supervisor;
 use strandline_connection::ConnectionFactory;
 use strandline_connection::{ClientError, Result};
@@ -281,7 +282,7 @@ impl NetworkClient {
             }
 
             let mut addresses: Vec<_> = view.brokers.values().map(CachedBrokerMetadata::address).collect();
-            let random_start = |len: usize| if len == 0 { 0 } else { rand::random_range(0..len) };
+            let random_start = |len: usize| if len == 0 { 0 } else { random::in_range(0..len) };
             let first = random_start(addresses.len());
             addresses.rotate_left(first);
             let mut bootstrap = self.config.bootstrap.clone();

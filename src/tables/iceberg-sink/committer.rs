@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 
 use arrow_schema::DataType;
 use strandline_common::ids::{Offset, Timestamp};
+use strandline_common::random;
 use strandline_common::shutdown::Shutdown;
 use strandline_iceberg::fields::FieldColumns;
 use strandline_iceberg::metadata::{Partitioning, TableMetadata};
@@ -82,7 +83,7 @@ fn new_table(
     }
 
     let mut table =
-        TableMetadata::new(rand::random(), location, columns.schema, columns.last_column_id, partitioning, now);
+        TableMetadata::new(random::value(), location, columns.schema, columns.last_column_id, partitioning, now);
     columns.fields.store(&mut table.properties);
     table
 }

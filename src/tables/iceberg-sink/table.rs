@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
+use strandline_common::random;
 use strandline_iceberg::manifest::{DataFile, Entry, Manifest, Status, read_list, write_list, write_manifest};
 use strandline_iceberg::metadata::{KEPT_VERSIONS, NewSnapshot, TableMetadata};
 
@@ -54,7 +55,7 @@ impl Change {
 
 /// Returns a unique filename prefix for the objects of one commit attempt.
 pub(super) fn commit_name(version: u64) -> String {
-    format!("{}{:08x}", commit_prefix(version), rand::random::<u32>())
+    format!("{}{:08x}", commit_prefix(version), random::value::<u32>())
 }
 
 fn totals<'a>(files: impl Iterator<Item = &'a DataFile>) -> [i64; 3] {
@@ -132,7 +133,7 @@ impl Table {
         // A change without files updates only the table's metadata, and creates no snapshot.
         let mut manifests = self.manifests.clone();
         if !change.files.is_empty() {
-            let id = rand::random_range(1..i64::MAX);
+            let id = random::in_range(1..i64::MAX);
             let name = commit_name(self.next_version());
             let added = totals(change.files.iter());
             let entry = |file| Entry { status: Status::Added, snapshot_id: Some(id), sequence_number: None, file };
@@ -161,7 +162,7 @@ impl Table {
         now: Timestamp,
     ) -> Result<()> {
         let mut next = self.next_metadata(now);
-        let id = rand::random_range(1..i64::MAX);
+        let id = random::in_range(1..i64::MAX);
         let uploaded = added.iter().map(|file| file.path.clone()).collect();
         let added_totals = totals(added.iter());
         let removed_totals = totals(removed.iter().map(|entry| &entry.file));
@@ -210,7 +211,7 @@ impl Table {
         next: &TableMetadata,
         snapshot_id: i64,
     ) -> Result<Manifest> {
-        let (bytes, manifest) = write_manifest(entries, &next.schema(), &next.spec(), rand::random());
+        let (bytes, manifest) = write_manifest(entries, &next.schema(), &next.spec(), random::value());
         let name = format!("metadata/{name}.avro");
         self.dir.put(&name, bytes).await?;
         let sequence_number = next.last_sequence_number + 1;
@@ -232,7 +233,7 @@ impl Table {
         new: NewSnapshot,
     ) -> Result<()> {
         let sequence = next.last_sequence_number + 1;
-        let list = write_list(manifests, new.id, next.current_snapshot_id, sequence, rand::random());
+        let list = write_list(manifests, new.id, next.current_snapshot_id, sequence, random::value());
         let name = format!("metadata/{name}-list.avro");
         self.dir.put(&name, list).await?;
         next.add_snapshot(&NewSnapshot { manifest_list: self.dir.url_of(&name), ..new });

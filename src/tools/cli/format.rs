@@ -22,6 +22,7 @@ use strandline_cluster::BrokerSettings;
 use strandline_common::address::HostPort;
 use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Uuid};
+use strandline_common::random;
 use strandline_config::{ConfigValues, broker as key, listener, rules};
 use strandline_controller::{self as controller, QuorumNode};
 use strandline_log::dir::make_root;
@@ -235,7 +236,7 @@ pub(super) fn scram_user(text: &str) -> Result<MetadataRecord, Failure> {
     let iterations = iterations.filter(|count| (MIN_ITERATIONS..=16_384).contains(count)).and_then(NonZeroU32::new);
     let iterations = iterations.ok_or_else(|| invalid("iterations must be from 4096 to 16384"))?;
 
-    let salt = bytes("salt")?.unwrap_or_else(|| rand::random::<[u8; 20]>().to_vec());
+    let salt = bytes("salt")?.unwrap_or_else(|| random::bytes::<20>().to_vec());
     let salted = match (option("password"), bytes("saltedpassword")?) {
         (Some(password), None) => hash.salted(&Secret::new(password), &salt, iterations),
         (None, Some(salted)) => salted,

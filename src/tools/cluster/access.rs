@@ -3,6 +3,7 @@
 //! Each cluster gets its own CA, whose private key is discarded after signing. Brokers authenticate to each other as a
 //! dedicated internal user.
 
+use strandline_common::random;
 use strandline_config::listener::SecurityProtocol;
 use strandline_security::Secret;
 
@@ -109,7 +110,7 @@ impl ClusterAccess {
 
         if !users.is_empty() {
             // The brokers authenticate to each other as `INTERNAL_USER`, which must be the first user.
-            let broker_password = Secret::new(format!("{:032x}", rand::random::<u128>()));
+            let broker_password = Secret::new(format!("{:032x}", random::value::<u128>()));
             access.users.push((INTERNAL_USER.to_owned(), broker_password));
             access.users.extend(users);
         }

@@ -29,6 +29,7 @@ use parking_lot::Mutex;
 use strandline_common::clock::{SharedClock, SleepFuture};
 use strandline_common::ids::NodeId;
 use strandline_common::os::CloseOnFork;
+use strandline_common::random;
 use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -303,7 +304,7 @@ impl Gated {
     fn should_break(&self) -> io::Result<()> {
         match self.faults.break_rate.load(Ordering::Relaxed) {
             0 => Ok(()),
-            rate if rand::random_range(0..1_000_000) < rate => Err(io::ErrorKind::ConnectionReset.into()),
+            rate if random::in_range(0..1_000_000) < rate => Err(io::ErrorKind::ConnectionReset.into()),
             _ => Ok(()),
         }
     }

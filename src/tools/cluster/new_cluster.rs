@@ -14,6 +14,7 @@ use std::num::NonZeroU32;
 use std::path::Path;
 
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_common::random;
 use strandline_controller::{self as controller, QuorumNode};
 use strandline_log::dir::make_root;
 use strandline_log::fs::FileSystem;
@@ -132,7 +133,7 @@ impl NewCluster {
             if passwords.iter().any(|(known, _)| known == user) {
                 return Err(InitError(format!("user {user} already exists: {BROKER} and {ADMIN} are always created")));
             }
-            passwords.push((user.to_owned(), Secret::new(format!("{:032x}", rand::random::<u128>()))));
+            passwords.push((user.to_owned(), Secret::new(format!("{:032x}", random::value::<u128>()))));
         }
 
         let join = |port: fn(&NodeAddress) -> u16| {
@@ -204,7 +205,7 @@ impl NewCluster {
 fn credentials(user: &str, password: &Secret) -> impl Iterator<Item = MetadataRecord> {
     let iterations = NonZeroU32::new(MIN_ITERATIONS).unwrap_or(NonZeroU32::MIN);
     [(ScramHashAlgorithm::Sha256, 1), (ScramHashAlgorithm::Sha512, 2)].into_iter().map(move |(hash, code)| {
-        let salt = rand::random::<[u8; 20]>().to_vec();
+        let salt = random::bytes::<20>().to_vec();
         let salted = hash.salted(password, &salt, iterations);
         credential_record(user, code, &StoredScramCredential::of_salted(hash, &salted, salt, iterations.get()))
     })

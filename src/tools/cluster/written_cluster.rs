@@ -15,6 +15,7 @@ use std::path::Path;
 use strandline_common::address::HostPort;
 use strandline_common::datetime;
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
+use strandline_common::random;
 use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{broker as key, rules};
 use strandline_log::fs::{FileSystem, read_file};
@@ -167,7 +168,7 @@ impl<'a> WrittenCluster<'a> {
     /// Returns a message if a file is missing or invalid.
     pub fn new_authority(&self, now: Timestamp, days: u32) -> Result<Vec<NewFile>, InitError> {
         // The name must be unique, because clients look up a certificate's issuer by name.
-        let name = format!("{} {:08x}", ca::NAME, rand::random::<u32>());
+        let name = format!("{} {:08x}", ca::NAME, random::value::<u32>());
         let authority = CertificateAuthority::new(&name, Some(Validity::days(now, days).for_authority()))?;
         let mut files = self.trust_store_files(&format!("{}{}", authority.certificate, self.text("ca.pem")?))?;
         files.push(NewFile::secret("ca.key", authority.key));

@@ -11,6 +11,7 @@ use strandline_admin::configs::{ConfigEntry, ConfigResource};
 use strandline_admin::quotas::QuotaEntity;
 use strandline_client::ClientError;
 use strandline_common::ids::Uuid;
+use strandline_common::random;
 use strandline_metadata::plan::{self, NewScramCredential, ScramCredentialChange};
 use strandline_metadata::quotas::{QuotaChange, alter_quotas};
 use strandline_metadata::records::ConfigRecord;
@@ -132,8 +133,8 @@ impl Access {
                     SaslMechanism::Plain | SaslMechanism::OauthBearer | SaslMechanism::Gssapi => return None,
                 };
                 // A random credential preserves the user and its mechanism, but matches no password.
-                let salt = rand::random::<[u8; 20]>().to_vec();
-                let salted_password = rand::random::<[u8; 32]>().to_vec();
+                let salt = random::bytes::<20>().to_vec();
+                let salted_password = random::bytes::<32>().to_vec();
                 Some(ScramCredentialChange {
                     user: user.clone(),
                     mechanism,

@@ -18,6 +18,7 @@ use ring::hmac;
 use serde_json::Value;
 use strandline_codecs::catalog::SCHEMAS_TOPIC;
 use strandline_common::ids::Offset;
+use strandline_common::random;
 use strandline_record::{Batch, BatchError, RecordKeyValueHeaders};
 
 use super::json;
@@ -67,7 +68,7 @@ impl Mask {
     /// `header:name` selects a header.
     pub fn fields(names: Vec<String>) -> Mask {
         Mask(Kind::Names(Box::new(Names {
-            secret: hmac::Key::new(hmac::HMAC_SHA256, &rand::random::<[u8; 32]>()),
+            secret: hmac::Key::new(hmac::HMAC_SHA256, &random::bytes::<32>()),
             names,
             topics: BTreeMap::new(),
         })))

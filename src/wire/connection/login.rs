@@ -7,6 +7,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use strandline_common::random;
 use strandline_protocol::messages::sasl_authenticate::SaslAuthenticateRequest;
 use strandline_protocol::messages::sasl_handshake::SaslHandshakeRequest;
 use strandline_protocol::{ApiKey, ErrorCode, Str};
@@ -87,7 +88,7 @@ impl Connection {
         let Some(login) = &self.connector.security.login else { return Ok(()) };
         let lifetime = self.exchange_login(login, on_progress).await?;
         if !lifetime.is_zero() {
-            let delay = lifetime.mul_f64(rand::random_range(0.85..0.95)).max(MIN_REAUTH_DELAY);
+            let delay = lifetime.mul_f64(random::in_range(0.85..0.95)).max(MIN_REAUTH_DELAY);
             // The receiver exists as long as the connection is open.
             let _ = self.reauthentications.send(Reauthentication { connection: Arc::downgrade(self), delay });
         }

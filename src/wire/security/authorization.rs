@@ -9,6 +9,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use strandline_common::ids::Timestamp;
+use strandline_common::random;
 
 use super::Secret;
 use super::listener::SaslSettings;
@@ -64,7 +65,7 @@ pub fn log_in(
         let logged_in = match hash {
             None => exchange(logins, *mechanism, users, wall, format!("\0{user}\0{password}").into_bytes(), |_| None),
             Some(hash) => {
-                let nonce = format!("{:032x}", rand::random::<u128>());
+                let nonce = format!("{:032x}", random::value::<u128>());
                 let (mut client, first) = scram::ScramClient::first(hash, user, Secret::new(password), nonce, &[]);
                 exchange(logins, *mechanism, users, wall, first, move |message| client.next(message).ok().flatten())
             }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use strandline_common::clock::SharedClock;
+use strandline_common::random;
 use strandline_common::text::redact_url;
 use strandline_common::transport::SharedTransport;
 use strandline_config::listener::SecurityProtocol;
@@ -134,7 +135,7 @@ impl SaslClientLogin {
                     _ => return Ok((SaslClientExchange::Plain, plain::first(user, password))),
                 };
 
-                let nonce = STANDARD_NO_PAD.encode(rand::random::<[u8; 24]>());
+                let nonce = STANDARD_NO_PAD.encode(random::bytes::<24>());
                 let extensions = [("tokenauth", "true")];
                 let extensions = if *is_token { &extensions[..] } else { &[] };
                 let (client, first_message) =

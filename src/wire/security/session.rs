@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use strandline_common::ids::Timestamp;
+use strandline_common::random;
 
 use super::delegation::DelegationTokenCredential;
 use super::jwt::ValidatedToken;
@@ -181,7 +182,7 @@ impl SaslSession {
         let Some((mechanism, exchange)) = &mut state.exchange else { return SaslLoginProgress::NoHandshake };
         let mechanism = *mechanism;
 
-        let nonce = format!("{:032x}", rand::random::<u128>());
+        let nonce = format!("{:032x}", random::value::<u128>());
         let accounts = CombinedSaslCredentialStore { logins: &self.logins, users };
         let (message, user, expires, is_delegated) = match exchange.respond(message, &accounts, &nonce, wall) {
             SaslResponse::Continue(message) => return SaslLoginProgress::Continue(message),

@@ -293,6 +293,25 @@ def test_a_forked_child_does_not_disturb_the_clients_of_its_parent(leave: str) -
     assert (done.returncode, done.stdout, done.stderr) == (0, "well\n", "")
 
 
+def test_forked_children_draw_their_own_member_ids() -> None:
+    done = run(
+        PREPARE
+        + """
+    import os
+    servers = cluster.bootstrap_servers
+    for _ in range(2):
+        if (pid := os.fork()) == 0:
+            with sl.connect(servers) as client, client.consumer("t", group_id="g", group_protocol="consumer") as member:
+                while not member.assignment():
+                    member.poll(timeout=0.05)
+                print(client.group("g").describe().members[0].member_id, flush=True)
+            os._exit(0)
+        assert os.waitpid(pid, 0)[1] == 0
+    """
+    )
+    assert len(set(done.stdout.split())) == 2, done.stderr
+
+
 def test_a_child_forked_from_an_event_loop_creates_its_own_clients() -> None:
     done = run(
         PREPARE

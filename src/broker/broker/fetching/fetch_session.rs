@@ -30,6 +30,7 @@ use std::time::Duration;
 use ahash::RandomState;
 use parking_lot::Mutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
+use strandline_common::random;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_replica::PartitionWaiter;
 
@@ -373,7 +374,7 @@ impl FetchSessions {
         }
 
         let id = loop {
-            let id = rand::random_range(1..=i32::MAX);
+            let id = random::in_range(1..=i32::MAX);
             if !cache.sessions.contains_key(&id) {
                 break id;
             }

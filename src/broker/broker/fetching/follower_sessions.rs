@@ -20,6 +20,7 @@ use std::time::Duration;
 use ahash::RandomState;
 use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::TopicIdPartition;
+use strandline_common::random;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{ChangedSessionPartitions, FetchSessionPartitionWatch, Partition};
 
@@ -265,7 +266,7 @@ impl FollowerFetchSessions {
         }
 
         let session_id = loop {
-            let id = rand::random_range(1..=i32::MAX);
+            let id = random::in_range(1..=i32::MAX);
             if !sessions.contains_key(&id) {
                 break id;
             }

@@ -30,6 +30,7 @@ use openraft::{CommittedLeaderId, ServerState};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use strandline_common::ids::NodeId;
+use strandline_common::random;
 
 pub(super) use self::candidacy::CandidateStateMachine;
 use self::candidacy::{
@@ -78,7 +79,7 @@ pub(super) fn pre_vote() -> VoteRequest<NodeId> {
 /// Starts an election whenever the leader falls silent, until the controller stops.
 pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
     let seed = core.timeouts.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
-    let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(rand::random));
+    let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(random::value));
     let max_jitter = core.timeouts.max_election_jitter;
     let election_timeout = core.timeouts.election;
     let mut raft_restarted = core.raft_restarted.subscribe();

@@ -15,6 +15,7 @@ use std::io;
 use memmap2::MmapMut;
 use siphasher::sip128::SipHasher24;
 use strandline_common::ids::Offset;
+use strandline_common::random;
 
 const HASH_BYTES: usize = 16;
 const SLOT_BYTES: usize = HASH_BYTES + 4;
@@ -50,7 +51,7 @@ impl OffsetMap {
         let slots = capacity + capacity / KEYS_PER_EMPTY_SLOT + 1;
 
         let table = MmapMut::map_anon(slots * SLOT_BYTES)?;
-        let hasher = SipHasher24::new_with_key(&rand::random());
+        let hasher = SipHasher24::new_with_key(&random::bytes());
         Ok(OffsetMap { table, hasher, base_offset: 0, len: 0, capacity })
     }
 

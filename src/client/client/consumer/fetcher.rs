@@ -12,8 +12,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use rand::seq::SliceRandom;
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::random;
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::CachedBrokerMetadata;
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
@@ -332,7 +332,7 @@ impl Fetcher {
         // Without a session, the broker fills each response in request order, which would starve the last topics.
         let mut topics: Vec<FetchTopic> = topics.into_values().collect();
         if session_request.epoch == 0 {
-            topics.shuffle(&mut rand::rng());
+            random::shuffle(&mut topics);
         }
 
         let mut max_wait = self.config.fetch_max_wait;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use strandline_common::ids::{TopicPartition, Uuid};
+use strandline_common::random;
 use strandline_connection::Connection;
 use strandline_network::config::ConsumerConfig;
 use strandline_network::metadata::MetadataSnapshot;
@@ -79,7 +80,7 @@ impl GroupMembershipDriver {
         group: &str,
         caller_wakeup: Arc<Notify>,
     ) -> Result<GroupMembershipDriver> {
-        let settings = GroupMemberConfig::new(&config, group, rand::random())?;
+        let settings = GroupMemberConfig::new(&config, group, random::value())?;
         let member: Box<dyn GroupMembership> = if config.uses_consumer_protocol {
             Box::new(ConsumerMember::new(settings, Uuid::random().to_string()))
         } else {

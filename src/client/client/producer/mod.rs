@@ -47,6 +47,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard};
 use strandline_common::ids::{Timestamp, TopicPartition};
+use strandline_common::random;
 use strandline_config::ConfigValues;
 use strandline_record::Header;
 use tokio::task::{AbortHandle, JoinHandle};
@@ -117,7 +118,7 @@ impl Producer {
         let config = ProducerConfig::new(values)?;
         let network_config = NetworkConfig::new(&connector, values)?;
         let network = NetworkClient::new(connector.clone(), network_config);
-        let accumulator = Arc::new(RecordAccumulator::new(config.clone(), connector.clock.clone(), rand::random()));
+        let accumulator = Arc::new(RecordAccumulator::new(config.clone(), connector.clock.clone(), random::value()));
 
         let weak = Arc::downgrade(&accumulator);
         network.supervisor().on_failure(move |cause| {

@@ -3,6 +3,7 @@
 
 use parking_lot::Mutex;
 
+use strandline_common::random;
 use strandline_network::config::Partitioner;
 use strandline_network::metadata::CachedTopicMetadata;
 
@@ -84,8 +85,8 @@ pub(super) fn random_partition(topic: Option<&CachedTopicMetadata>, count: usize
         })
         .unwrap_or_default();
     match with_leader.len() {
-        0 => rand::random_range(0..count.max(1)) as i32,
-        len => with_leader[rand::random_range(0..len)],
+        0 => random::in_range(0..count.max(1)) as i32,
+        len => with_leader[random::in_range(0..len)],
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::random;
 use strandline_connection::PendingResponse;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::{CachedBrokerMetadata, MetadataSnapshot};
@@ -75,7 +76,7 @@ impl ProducerSender {
         config: ProducerConfig,
     ) -> ProducerSender {
         ProducerSender {
-            machine: ProducerStateMachine::new(accumulator.clone(), config.clone(), rand::random()),
+            machine: ProducerStateMachine::new(accumulator.clone(), config.clone(), random::value()),
             accumulator,
             network,
             brokers: ProducerConnectionStates::new(&config),

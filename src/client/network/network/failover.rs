@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use strandline_common::address::HostPort;
 use strandline_common::clock::{SharedClock, SleepFuture};
 use strandline_common::ids::NodeId;
+use strandline_common::random;
 use strandline_connection::Result;
 use strandline_protocol::ApiKey;
 use strandline_protocol::messages::metadata::MetadataResponse;
@@ -108,7 +109,7 @@ async fn run(network: Weak<NetworkClient>, clock: SharedClock) {
         full_check_at: clock.monotonic() + INTERVAL,
         connecting_since: HashMap::new(),
         // A random start spreads the checks of many clients over the brokers.
-        round: usize::from(rand::random::<u16>()),
+        round: usize::from(random::value::<u16>()),
     };
 
     loop {

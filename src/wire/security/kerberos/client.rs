@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
+use strandline_common::random;
 use strandline_config::security::{self as key, SecurityConfigReader};
 
 use super::error::{KerberosError, KerberosErrorKind};
@@ -62,7 +63,7 @@ impl KerberosInitiator {
             keys.client_only(key::SASL_KERBEROS_KEYTAB).map(|path| (key::SASL_KERBEROS_KEYTAB.name(), path));
         let tickets = match keytab_setting.or_else(|| Some(("keyTab in sasl.jaas.config", keytab_of(module)?))) {
             Some((key, path)) => {
-                let cache = to_c_string(key, format!("MEMORY:strandline-{:032x}", rand::random::<u128>()))?;
+                let cache = to_c_string(key, format!("MEMORY:strandline-{:032x}", random::value::<u128>()))?;
                 KerberosTicketSource::Keytab { keytab: keytab(key, &path)?, cache }
             }
             None => {

@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 
 use ring::hmac;
 use strandline_common::ids::Timestamp;
+use strandline_common::random;
 
 use super::{SaslMechanism, oauthbearer, plain, scram};
 use crate::Secret;
@@ -241,7 +242,7 @@ fn answer_plain(message: &[u8], accounts: &dyn SaslCredentialStore) -> SaslRespo
 /// process.
 fn salt(user: &str) -> Vec<u8> {
     static KEY: std::sync::OnceLock<[u8; 32]> = std::sync::OnceLock::new();
-    let key = hmac::Key::new(hmac::HMAC_SHA256, KEY.get_or_init(rand::random));
+    let key = hmac::Key::new(hmac::HMAC_SHA256, KEY.get_or_init(random::bytes));
     hmac::sign(&key, user.as_bytes()).as_ref()[..20].to_vec()
 }
 
