@@ -298,7 +298,7 @@ def _called_names() -> list[tuple[str, str]]: ...
 def _client_metric_table() -> list[tuple[str, str, str, str]]: ...
 def _error_table() -> list[tuple[int, str, bool, str]]: ...
 def _after_fork() -> None: ...
-def _at_exit() -> None: ...
+def _at_exit() -> bool: ...
 def _commit_soon() -> None: ...
 def _flush_log() -> None: ...
 def _monotonic() -> float:
@@ -1163,12 +1163,13 @@ class _Connected:
         group_id : str, optional
             Consumer group to join. The group divides the partitions among its members. Without a group, the
             consumer reads every partition and commits no offsets.
-        start : {"earliest", "latest"}, default "latest"
+        start : {"earliest", "latest"}, optional
             Where to start in a partition that has no committed offset. Equivalent to Kafka's
-            `auto.offset.reset`.
+            `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
         stop_at_end : bool, default False
             Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+            ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+            has ended, the group's next run receives the loop's messages again.
         config : dict or path-like, optional
             Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             path to a properties file.
@@ -1228,8 +1229,8 @@ class _Connected:
             - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
               `with message:` block. Advancing the loop past an unacknowledged message raises
               `InvalidRequestError`.
-            - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
-              even if your code has not finished processing the message.
+            - `"implicit"`: a message is also accepted when the loop advances, even if your code has not
+              finished processing it. A loop that ends early, as with `break`, releases its last message.
         start : {"earliest", "latest"}, optional
             Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             the group's existing setting, or `"earliest"` if it has none.
@@ -1237,8 +1238,9 @@ class _Connected:
             Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             hour ago.
         isolation_level : {"read_committed", "read_uncommitted"}, optional
-            Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
-            group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
+            Pass `"read_uncommitted"` to receive the messages of open and aborted transactions. The value is
+            saved in the group's configuration. Defaults to the group's existing setting, or
+            `"read_committed"` if it has none.
         idle_timeout : float, str or timedelta, optional
             Stop iterating or processing when no message arrives for this many seconds. By default, the
             queue waits indefinitely.
@@ -1297,8 +1299,8 @@ class _Connected:
             - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
               `with message:` block. Advancing the loop past an unacknowledged message raises
               `InvalidRequestError`.
-            - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
-              even if your code has not finished processing the message.
+            - `"implicit"`: a message is also accepted when the loop advances, even if your code has not
+              finished processing it. A loop that ends early, as with `break`, releases its last message.
         start : {"earliest", "latest"}, optional
             Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             the group's existing setting, or `"earliest"` if it has none.
@@ -1306,8 +1308,9 @@ class _Connected:
             Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             hour ago.
         isolation_level : {"read_committed", "read_uncommitted"}, optional
-            Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
-            group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
+            Pass `"read_uncommitted"` to receive the messages of open and aborted transactions. The value is
+            saved in the group's configuration. Defaults to the group's existing setting, or
+            `"read_committed"` if it has none.
         idle_timeout : float, str or timedelta, optional
             Stop iterating or processing when no message arrives for this many seconds. By default, the
             queue waits indefinitely.
@@ -1417,12 +1420,13 @@ class _Connected:
         group_id : str, optional
             Consumer group to join. The group divides the partitions among its members. Without a group, the
             consumer reads every partition and commits no offsets.
-        start : {"earliest", "latest"}, default "latest"
+        start : {"earliest", "latest"}, optional
             Where to start in a partition that has no committed offset. Equivalent to Kafka's
-            `auto.offset.reset`.
+            `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
         stop_at_end : bool, default False
             Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+            ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+            has ended, the group's next run receives the loop's messages again.
         config : dict or path-like, optional
             Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             path to a properties file.
@@ -2713,7 +2717,8 @@ class Client(_Connected):
     def close(self) -> None:
         """Close all producers and consumers created by this client.
 
-        Calling this method again has no effect.
+        Like `Producer.close`, this raises the failed sends that you have not checked. Calling this method again
+        has no effect.
         """
 
 class _Producers:
@@ -2743,9 +2748,7 @@ class _Producers:
     def flush(self, *args: Any, **kwargs: Any) -> Any:
         """Send all buffered records immediately and wait until each succeeds or fails.
 
-        A failed record does not make `flush` raise an exception. To detect a failure, check the delivery
-        that `send` returned. Failures that you have not checked are logged as errors. `Producer.flush` also
-        waits for the deliveries' callbacks, unless it is called from one.
+        `Producer.flush` also waits for the deliveries' callbacks, unless it is called from one.
 
         Parameters
         ----------
@@ -2756,6 +2759,9 @@ class _Producers:
         ------
         RequestTimedOutError
             If the timeout expires.
+        KafkaError
+            If a record was not written, and you have not retrieved that error from its delivery. The
+            exception counts all such records, and each is reported only once.
 
         Examples
         --------
@@ -2769,14 +2775,19 @@ class _Producers:
     def close(self, *args: Any, **kwargs: Any) -> Any:
         """Flush buffered records and close the producer.
 
-        Failures that you have not checked are logged as errors. `Producer.close` also waits for the
-        deliveries' callbacks. Calling this method again has no effect.
+        `Producer.close` also waits for the deliveries' callbacks. Calling this method again has no effect.
 
         Parameters
         ----------
         timeout : float, str or timedelta, optional
             Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms`. Records that are still
-            pending after the timeout are abandoned, and their deliveries raise `ClosedError`.
+            pending after the timeout are abandoned, and fail with `ClosedError`.
+
+        Raises
+        ------
+        KafkaError
+            If a record was not written, and you have not retrieved that error from its delivery. The
+            producer is closed anyway. With a `transactional_id`, the commit raises the error instead.
         """
     def partitions_for(self, *args: Any, **kwargs: Any) -> Any:
         """List a topic's partitions.
@@ -2952,8 +2963,8 @@ class Producer(_Producers):
         """Send each row of a DataFrame or Arrow table as a record, and wait for the results.
 
         The data is streamed in batches without converting rows to Python objects, so it can be larger than
-        memory. Reading pauses while the producer's buffer is full. Failed rows are reported in the result
-        and logged as errors.
+        memory. Reading pauses while the producer's buffer is full. A failed row does not stop the others,
+        and is raised at the end.
 
         In a terminal or notebook, progress appears on stderr after a second. If the call is interrupted or
         fails partway, a note on the exception says how many rows were acknowledged.
@@ -2996,7 +3007,7 @@ class Producer(_Producers):
             The plain formats require `schema` instead of a registry, and write no schema ID.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-            Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+            Protobuf or JSON Schema definition. Rows that do not match the schema fail.
             Every column in the schema is included in the value, even if it is also the key or timestamp.
         partition : int or str, optional
             Partition to write to, or the name of a column of partition numbers. By default, the key's hash
@@ -3022,10 +3033,13 @@ class Producer(_Producers):
         Returns
         -------
         SentTable
-            The number of rows written, their offsets, and each failed row with its exception.
+            The number of rows written, and their offsets.
 
         Raises
         ------
+        KafkaError
+            If any row was not written. The exception's `result` attribute is the `SentTable`, whose `failed`
+            lists each of those rows with its exception.
         TypeError
             If `data` is not a supported table type.
         ValueError
@@ -3300,7 +3314,7 @@ class AsyncProducer(_Producers):
             The plain formats require `schema` instead of a registry, and write no schema ID.
         schema : Schema, optional
             Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-            Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+            Protobuf or JSON Schema definition. Rows that do not match the schema fail.
             Every column in the schema is included in the value, even if it is also the key or timestamp.
         partition : int or str, optional
             Partition to write to, or the name of a column of partition numbers. By default, the key's hash
@@ -3326,10 +3340,13 @@ class AsyncProducer(_Producers):
         Returns
         -------
         SentTable
-            The number of rows written, their offsets, and each failed row with its exception.
+            The number of rows written, and their offsets.
 
         Raises
         ------
+        KafkaError
+            If any row was not written. The exception's `result` attribute is the `SentTable`, whose `failed`
+            lists each of those rows with its exception.
         TypeError
             If `data` is not a supported table type.
         ValueError
@@ -3833,7 +3850,7 @@ class Message:
 
         Raises
         ------
-        ValueError
+        DecodeError
             If the data is not valid JSON.
 
         Examples
@@ -3872,7 +3889,7 @@ class Message:
 
         Raises
         ------
-        ValueError
+        DecodeError
             If the data cannot be decoded. JSON Schema data is parsed but not validated.
         SchemaRegistryError
             If the schema is not in the registry.
@@ -3919,7 +3936,7 @@ class Message:
 
         Raises
         ------
-        ValueError
+        DecodeError
             If the data has no schema ID, or does not identify one type of its schema.
         SchemaRegistryError
             If the schema is not in the registry.
@@ -4303,7 +4320,11 @@ class QueueMessage(Message):
             If the message has already been released or rejected.
         """
     def release(self) -> bool:
-        """Return the message to the queue for redelivery to any member, including this one.
+        """Return the message to the queue, which redelivers it after a backoff.
+
+        The backoff starts at half a second, and doubles with each delivery, up to 30 seconds. Unless a
+        dead-letter topic receives it at the group's delivery limit, the message can be released any number
+        of times.
 
         Returns
         -------
@@ -4343,9 +4364,9 @@ class Consumer(_Consumers):
     """A client that reads messages from topics, on its own or as part of a consumer group.
 
     Create one with `Cluster.consumer` or `Client.consumer`, or connect directly with
-    `Consumer("host:9092", "flights")`. It starts at the end of each partition unless there is a
-    committed offset or you pass `start="earliest"`. Iteration waits indefinitely for new messages
-    unless `stop_at_end` is set.
+    `Consumer("host:9092", "flights")`. A group resumes at its committed offsets, or else at the
+    beginning, and a consumer without a group starts at the end. Records of open and aborted transactions
+    are hidden. Iteration waits indefinitely for new messages unless `stop_at_end` is set.
 
     With a `group_id`, the consumer shares partitions with the other group members. It commits the
     offsets of processed messages periodically and on `close()`, unless `enable_auto_commit=False`.
@@ -4366,12 +4387,13 @@ class Consumer(_Consumers):
     group_id : str, optional
         Consumer group to join. The group divides the partitions among its members. Without a group, the
         consumer reads every partition and commits no offsets.
-    start : {"earliest", "latest"}, default "latest"
+    start : {"earliest", "latest"}, optional
         Where to start in a partition that has no committed offset. Equivalent to Kafka's
-        `auto.offset.reset`.
+        `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
     stop_at_end : bool, default False
         Stop iterating after the messages that existed when iteration began, instead of waiting for new
-        ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+        ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+        has ended, the group's next run receives the loop's messages again.
     config : dict or path-like, optional
         Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
         path to a properties file.
@@ -4452,7 +4474,7 @@ class Consumer(_Consumers):
         *,
         workers: int = 1,
         order: Literal["key", "partition", "none"] = "key",
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -4482,8 +4504,9 @@ class Consumer(_Consumers):
             Ordering guarantee. `"key"` processes messages with the same key sequentially, and messages
             without a key in any order. `"partition"` processes each partition sequentially. `"none"`
             imposes no order.
-        retries : int, default 5
-            Maximum number of retries for a failed message.
+        retries : int, optional
+            Maximum number of retries for a failed message. By default, there are 5, and failures
+            count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
@@ -4518,7 +4541,7 @@ class Consumer(_Consumers):
         >>> [number for number in seen if number % 2 == 0]
         [0, 2, 4]
         """
-    def _poll(self, inbox: list[Message] | None, seconds: float, max_records: int | None = None) -> bool: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float) -> bool: ...
     def process_batches(
         self,
         handler: Callable[[list[Message]], object],
@@ -4527,7 +4550,7 @@ class Consumer(_Consumers):
         max_wait: Duration = 0.1,
         workers: int = 1,
         order: Literal["key", "partition", "none"] = "key",
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -4556,8 +4579,9 @@ class Consumer(_Consumers):
         order : {"key", "partition", "none"}, default "key"
             Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
             share a batch, where they appear in order.
-        retries : int, default 5
-            Maximum number of retries for each message that fails alone.
+        retries : int, optional
+            Maximum number of retries for each message that fails alone. By default, there are 5, and
+            failures count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
@@ -4634,12 +4658,13 @@ class AsyncConsumer(_Consumers):
     group_id : str, optional
         Consumer group to join. The group divides the partitions among its members. Without a group, the
         consumer reads every partition and commits no offsets.
-    start : {"earliest", "latest"}, default "latest"
+    start : {"earliest", "latest"}, optional
         Where to start in a partition that has no committed offset. Equivalent to Kafka's
-        `auto.offset.reset`.
+        `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
     stop_at_end : bool, default False
         Stop iterating after the messages that existed when iteration began, instead of waiting for new
-        ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+        ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+        has ended, the group's next run receives the loop's messages again.
     config : dict or path-like, optional
         Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
         path to a properties file.
@@ -4712,7 +4737,7 @@ class AsyncConsumer(_Consumers):
         *,
         workers: int = 1,
         order: Literal["key", "partition", "none"] = "key",
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -4735,8 +4760,9 @@ class AsyncConsumer(_Consumers):
             Ordering guarantee. `"key"` processes messages with the same key sequentially, and messages
             without a key in any order. `"partition"` processes each partition sequentially. `"none"`
             imposes no order.
-        retries : int, default 5
-            Maximum number of retries for a failed message.
+        retries : int, optional
+            Maximum number of retries for a failed message. By default, there are 5, and failures
+            count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
@@ -4756,9 +4782,7 @@ class AsyncConsumer(_Consumers):
         ProcessResult
             The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
         """
-    def _poll(
-        self, inbox: list[Message] | None, seconds: float, max_records: int | None = None
-    ) -> Coroutine[Any, Any, bool]: ...
+    def _poll(self, inbox: list[Message] | None, seconds: float) -> Coroutine[Any, Any, bool]: ...
     def process_batches(
         self,
         handler: Callable[[list[Message]], Awaitable[object]],
@@ -4767,7 +4791,7 @@ class AsyncConsumer(_Consumers):
         max_wait: Duration = 0.1,
         workers: int = 1,
         order: Literal["key", "partition", "none"] = "key",
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -4793,8 +4817,9 @@ class AsyncConsumer(_Consumers):
         order : {"key", "partition", "none"}, default "key"
             Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
             share a batch, where they appear in order.
-        retries : int, default 5
-            Maximum number of retries for each message that fails alone.
+        retries : int, optional
+            Maximum number of retries for each message that fails alone. By default, there are 5, and
+            failures count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional

@@ -1,9 +1,9 @@
 """Exceptions raised by Strandline.
 
-`StrandlineError` is the common base class. Job failures raise `JobError` or a subclass. Every other
-exception in this module is a `KafkaError`, with `code`, `name` and `retriable` attributes. Each
-Kafka error code has its own class: for example, `UNKNOWN_TOPIC_OR_PARTITION` raises
-`UnknownTopicOrPartitionError`.
+`StrandlineError` is the common base class. Job failures raise `JobError` or a subclass, and a message
+that cannot be decoded raises `DecodeError`. Every other exception in this module is a `KafkaError`, with
+`code`, `name` and `retriable` attributes. Each Kafka error code has its own class: for example,
+`UNKNOWN_TOPIC_OR_PARTITION` raises `UnknownTopicOrPartitionError`.
 
 Some classes also inherit from built-in exceptions. `RequestTimedOutError` is a `TimeoutError`,
 `NetworkError` is a `ConnectionError`, and `InvalidConfigError` and `InvalidRequestError` both inherit from
@@ -18,11 +18,18 @@ Examples
 True
 """
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from strandline._strandline import _error_table
+
+if TYPE_CHECKING:
+    from strandline.types import SentTable
 
 
 class StrandlineError(Exception):
-    """Base class of `KafkaError`, `JobError` and `ExplorationError`."""
+    """Base class of `KafkaError`, `DecodeError`, `JobError` and `ExplorationError`."""
 
 
 class KafkaError(StrandlineError):
@@ -39,6 +46,8 @@ class KafkaError(StrandlineError):
 
     The exception's class and message then describe that other record's error.
     """
+    result: SentTable | None = None
+    """If `send_table` raised because rows failed, its result, which lists those rows."""
 
 
 # Built-in exceptions that these Kafka errors also inherit from.
@@ -104,6 +113,10 @@ class ClusterFailedError(ClosedError, _BY_CODE[56]):  # type: ignore[misc]
 
 class ForkedError(KafkaError):
     """An object created before `os.fork()` was used in the child process. Create a new one in the child."""
+
+
+class DecodeError(StrandlineError, ValueError):
+    """A message's key or value is not valid JSON, or does not match its schema. Pass it to `reject_on`."""
 
 
 class JobError(StrandlineError, RuntimeError):

@@ -1,6 +1,9 @@
 """Type stubs for Strandline's exceptions. A test compares them with the classes in `errors.py`."""
 
+from strandline.types import SentTable
+
 class StrandlineError(Exception): ...
+class DecodeError(StrandlineError, ValueError): ...
 class JobError(StrandlineError, RuntimeError): ...
 class PipelineError(JobError): ...
 
@@ -13,6 +16,7 @@ class KafkaError(StrandlineError):
     name: str
     retriable: bool
     collateral: bool
+    result: SentTable | None
 
 class UnknownServerError(KafkaError): ...
 class OffsetOutOfRangeError(KafkaError): ...
@@ -171,6 +175,7 @@ __all__ = [
     "CoordinatorLoadInProgressError",
     "CoordinatorNotAvailableError",
     "CorruptMessageError",
+    "DecodeError",
     "DelegationTokenAuthDisabledError",
     "DelegationTokenAuthorizationFailedError",
     "DelegationTokenExpiredError",

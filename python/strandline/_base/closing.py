@@ -5,9 +5,11 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import threading
 import weakref
+from contextlib import suppress
 from itertools import chain
 from typing import TYPE_CHECKING, Any
 
@@ -82,7 +84,14 @@ def _close_clients() -> None:
     try:
         exit_hooks.run_before_close()
     finally:
-        _at_exit()
+        has_lost_records = _at_exit()
+
+    # Only a spawned child finalizes its interpreter, which is when the extension module sets the exit status.
+    if has_lost_records and "--multiprocessing-fork" not in sys.orig_argv:
+        for stream in (sys.stdout, sys.stderr):
+            with suppress(AttributeError, OSError, ValueError):
+                stream.flush()
+        os._exit(1)
 
 
 def _application_threads() -> list[threading.Thread]:
@@ -99,6 +108,20 @@ def has_program_returned() -> bool:
     from opcode import opname
 
     return _program is not None and opname[_program.f_code.co_code[_program.f_lasti]].startswith("RETURN_")
+
+
+def is_exiting_cleanly() -> bool:
+    """Return whether the exception that is being handled is a successful `SystemExit`."""
+    error = sys.exc_info()[1]
+    return isinstance(error, SystemExit) and not error.code
+
+
+def is_failing() -> bool:
+    """Return whether the caller is handling an exception, or runs after one has ended the main script."""
+    if sys.exc_info()[1] is not None:
+        return not is_exiting_cleanly()
+    uncaught = getattr(sys, "last_traceback", None)
+    return uncaught is not None and uncaught.tb_frame is _program
 
 
 def is_orderly_call() -> bool:

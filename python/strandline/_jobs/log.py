@@ -347,8 +347,13 @@ class StateLog(Generic[StateT]):
             # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
             options.setdefault("key_format", "binary")
 
-        with untraced():
-            sent = self._producer.send_table(topic, table, **options)
+        try:
+            with untraced():
+                sent = self._producer.send_table(topic, table, **options)
+        except errors.KafkaError as failure:
+            if failure.result is None:
+                raise
+            sent = failure.result
         if sent.failed:
             # A collateral error was caused by another record, so prefer a row that failed on its own.
             causes = ((row, error) for row, error in sent.failed if not error.collateral)

@@ -31,6 +31,9 @@ class FailureKind(Enum):
     OUTAGE = "outage"
     FATAL = "fatal"
     UNKNOWN = "unknown"
+    # The `OutageDetector` turns some unknown failures into these.
+    SUSPECTED_OUTAGE = "suspected outage"
+    STUCK = "stuck"
 
 
 class Failure(NamedTuple):

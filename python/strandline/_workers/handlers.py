@@ -12,10 +12,11 @@ from functools import partial
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any
 
-from strandline._strandline import Delivery
+from strandline._strandline import AsyncDelivery, Delivery
+from strandline.errors import KafkaError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from contextlib import AbstractContextManager
 
 
@@ -37,6 +38,7 @@ class WrongHandler(BaseException):
         self.error = TypeError(error_message)
 
 
+_PENDING_TYPES = (Delivery, AsyncDelivery, Future, asyncio.Future)
 _NEEDS_LOOP = (
     "threads cannot await it, so call this method on async_queue(...) or async_consumer(...), or use a plain def"
 )
@@ -92,10 +94,18 @@ def traced(handler: Callable[[Any], object], client_identity: object, *, is_asyn
 
 
 def wait_for(result: object) -> None:
-    """Block until any future that a threaded handler returned has completed."""
-    if isinstance(result, Future):
+    """Block until any future or delivery that a threaded handler returned has completed."""
+    if isinstance(result, Future | Delivery):
         wait_for(result.result())
-    elif inspect.isawaitable(result) and not isinstance(result, Delivery):
+    elif isinstance(result, list | tuple):
+        errors = []
+        for pending in _pending_work(result):
+            try:
+                wait_for(pending)
+            except Exception as error:  # the first is raised below
+                errors.append(error)
+        _raise_first_cause(errors)
+    elif inspect.isawaitable(result):
         if isinstance(result, CoroutineType):
             result.close()
         error_message = f"the handler has returned {result!r}: {_NEEDS_LOOP}"
@@ -120,8 +130,27 @@ async def await_for(result: object) -> None:
         # An `async def` may itself return an awaitable or a future.
         if (returned := await result) is not None:
             await await_for(returned)
+    elif isinstance(result, list | tuple):
+        errors = []
+        for pending in _pending_work(result):
+            try:
+                await await_for(pending)
+            except Exception as error:  # the first is raised below
+                errors.append(error)
+        _raise_first_cause(errors)
     else:
         _reject_generator(result)
+
+
+def _pending_work(results: Sequence[object]) -> list[object]:
+    """Return the deliveries and futures in a handler's list. All are awaited, so that no failure stays unseen."""
+    return [result for result in results if isinstance(result, _PENDING_TYPES)]
+
+
+def _raise_first_cause(errors: list[Exception]) -> None:
+    """Raise the first error, preferring one that another record did not cause."""
+    if errors:
+        raise min(errors, key=lambda error: isinstance(error, KafkaError) and error.collateral)
 
 
 def _reject_generator(result: object) -> None:

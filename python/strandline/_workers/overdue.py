@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from strandline._workers.schedule import Ownership
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -26,7 +28,7 @@ class Overdue:
 
     def add(self, task: Task[Message]) -> None:
         """Track the dropped messages of a task."""
-        task.is_overdue = True
+        task.ownership = Ownership.OVERDUE
         dropped = task.dropped
         for message, key in zip(task.messages, task.keys, strict=True):
             if message in dropped:

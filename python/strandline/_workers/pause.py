@@ -1,7 +1,7 @@
 """Paces handler calls while a dependency is down. A state machine without I/O.
 
 ```text
-running --a call raises a pause_on error--> paused --any call succeeds--> running
+running --a pause_on error, or a suspected outage--> paused --any call succeeds--> running
 ```
 While paused, one call at a time probes the dependency. The first probe starts immediately, with another message if
 there is one: if only the failed message causes the error, that probe succeeds, and no other message is delayed.
@@ -13,7 +13,7 @@ from __future__ import annotations
 # The delay after the first failed probe, in seconds. It grows slowly, because each probe may get past a stuck message.
 FIRST_PROBE_DELAY = 0.05
 PROBE_DELAY_GROWTH = 1.1
-# The delay before a message's first retry after a `pause_on` error, in seconds. It doubles with each retry.
+# The delay before a message's first retry during an outage, in seconds. It doubles with each retry.
 FIRST_RETRY_DELAY = 0.125
 # The limit on both delays, in seconds, and on their exponents.
 MAX_PROBE_DELAY = 4.0
@@ -23,7 +23,7 @@ NEW_PROBES_PER_RETRY = 3
 
 
 def outage_retry_delay(failures: int) -> float:
-    """Return the seconds that a message waits after this many `pause_on` errors, of which there is at least one."""
+    """Return the seconds that a message waits after this many failures in an outage, which is at least one."""
     return min(FIRST_RETRY_DELAY * 2.0 ** min(failures - 1, MAX_EXPONENT), MAX_PROBE_DELAY)
 
 

@@ -9,18 +9,20 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeAlias, TypeVar
+from enum import Enum
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
 
 from strandline._base.clock import monotonic
 from strandline._workers.control import TICK
 from strandline._workers.failures import Failure, FailureClassifier, FailureKind
 from strandline._workers.handlers import WrongHandler
+from strandline._workers.outage import OutageDetector
 from strandline._workers.pause import Pause, outage_retry_delay
 from strandline._workers.read_ahead import ReadAhead
 from strandline._workers.reporting import FailureLog, batch_location, describe
-from strandline._workers.schedule import M, Schedule
-from strandline._workers.streak import FailureStreak
+from strandline._workers.schedule import M, Ownership, Schedule
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -40,6 +42,29 @@ CURRENT_MESSAGES: ContextVar[list[Any] | None] = ContextVar("strandline_messages
 T = TypeVar("T")
 # The numbers of done and failed messages. This is a plain tuple because one may be built per message.
 DoneAndFailedCounts: TypeAlias = tuple[int, int]
+# After this many failures in a row, splitting a batch is pointless until a call succeeds.
+FAILURES_TO_STOP_SPLITTING = 20
+
+
+class Verdict(Enum):
+    """What happens to a task after an attempt."""
+
+    DONE = "done"
+    GIVEN_UP = "given up"
+    RETRY = "retry"
+
+
+class Attempt(NamedTuple):
+    """The result of a handler call."""
+
+    verdict: Verdict
+    # Set if the handler raised.
+    failure: Failure | None = None
+
+
+SUCCEEDED = Attempt(Verdict.DONE)
+# An attempt that ended because the pool is stopping.
+INTERRUPTED = Attempt(Verdict.RETRY)
 
 
 class Outcomes(Protocol[T]):
@@ -63,8 +88,8 @@ class Outcomes(Protocol[T]):
     def finish(self, messages: list[T]) -> list[T]:
         """Handle messages whose handler returned. Return those for which `give_up` must be called anyway."""
 
-    async def give_up(self, message: T, error: Exception | None, tries: int) -> None:
-        """Handle a message whose final attempt failed."""
+    async def give_up(self, message: T, failure: Failure | None, tries: int) -> None:
+        """Handle a message whose final attempt failed, or, without a `failure`, that its handler rejected."""
 
     def crashed(self, message: T) -> None:
         """Handle a message whose handler terminated the loop, for example with `sys.exit`."""
@@ -87,12 +112,14 @@ class Pool(Generic[M]):
         self._meter = meter
         self._is_batched = rules.max_records is not None
         self._classifier = FailureClassifier(rules.reject_on, rules.pause_on)
-        self.log = FailureLog(rules.retries + 1)
+        self.log = FailureLog(rules.max_retries + 1)
 
         self.schedule: Schedule[M] = Schedule(rules.ordering_keys, rules.batch_size, rules.max_wait)
-        self._streak: FailureStreak[M] = FailureStreak(rules.workers)
+        self._outages = OutageDetector()
+        # The tasks whose last failure did not use up a retry. They are retried right after the next success.
+        self._awaiting_success: set[Task[M]] = set()
         self._pause: Pause | None = None
-        self.read_ahead = ReadAhead(self.schedule, self._streak, rules, ahead)
+        self.read_ahead = ReadAhead(self.schedule, rules, ahead)
 
         self.done_count = 0
         self.failed_count = 0
@@ -115,10 +142,7 @@ class Pool(Generic[M]):
     def add(self, messages: list[M]) -> None:
         """Add messages."""
         with self._lock:
-            # While reading is limited, a batch would take too long to fill.
-            self.schedule.is_flushing = self._streak.limits_reading
-            if self._streak.limits_reading:
-                self._streak.record_read(monotonic())
+            self.schedule.is_flushing = False
             self.schedule.add(messages)
             self._wake(len(messages))
 
@@ -129,7 +153,7 @@ class Pool(Generic[M]):
             self._wake(1)
 
     def flush(self) -> None:
-        """Start partial batches without waiting, until more messages are added."""
+        """Record that a bounded run has reached its end, until more messages are added. Partial batches start now."""
         with self._lock:
             self.schedule.is_flushing = True
             if self.schedule.has_new_messages:
@@ -138,11 +162,7 @@ class Pool(Generic[M]):
     def drop(self, which: Callable[[M], bool]) -> list[Task[M]]:
         """Drop the matching messages. Return the running tasks that this affects, which finish their attempt."""
         with self._lock:
-            retrying = [retry.task for retry in self.schedule.retries]
             running = self.schedule.drop(which)
-            for task in retrying:
-                if not task.messages:
-                    self._streak.forget(task)
             if not self.schedule.size:
                 self._end_pause()
 
@@ -181,11 +201,11 @@ class Pool(Generic[M]):
         with self._lock:
             if self.read_ahead.is_exhausted() and self.schedule.retries and not self.is_paused:
                 self.log.log_full_read_ahead(self.schedule)
-            return self.read_ahead.is_full(monotonic())
+            return self.read_ahead.is_full()
 
     def has_room(self) -> bool:
         """Return whether a loop that was waiting for capacity can resume."""
-        return self.read_ahead.has_room(monotonic()) or self.control.is_stopping
+        return self.read_ahead.has_room() or self.control.is_stopping
 
     def is_idle(self) -> bool:
         """Return whether the pool is finished: no messages remain, or it is stopping and no attempt is running."""
@@ -201,12 +221,23 @@ class Pool(Generic[M]):
         if pause.delay(now) != 0:
             return None
 
-        if pause.failed_probes and pause.prefers_new_messages:
+        prefer_new = not self._promote_stuck_task(now) and pause.prefers_new_messages
+        if pause.failed_probes and prefer_new:
             self.schedule.promote_newest()
-        task = self.schedule.next(now, prefer_new=pause.prefers_new_messages)
+        task = self.schedule.next(now, prefer_new=prefer_new)
         if task is not None:
             pause.record_start(task, is_new=task.is_new)
         return task
+
+    def _promote_stuck_task(self, now: float) -> bool:
+        """Make the task that has been failing longest the next probe, if it is due to be given up."""
+        # Of the parts of a batch, the smallest is the closest to a single message.
+        tasks = (retry.task for retry in self.schedule.retries)
+        oldest = min(tasks, key=lambda task: (task.first_failed_at, len(task.messages)), default=None)
+        if oldest is None or self.rules.retries is not None or not self._outages.is_stuck(oldest, now):
+            return False
+        self.schedule.advance_retries({oldest}, -math.inf)
+        return True
 
     def _idle_timeout(self, now: float) -> float | None:
         """Return how long a worker without a task may wait, or `None` if it must wait to be woken."""
@@ -214,13 +245,10 @@ class Pool(Generic[M]):
             return delay
         return self.schedule.seconds_until_due(now)
 
-    async def _after_failure(self, task: Task[M], raised: BaseException) -> bool | None:
-        """Handle a handler's exception.
-
-        Return `None` to retry or split the task, `False` if its message failed, or `True` if it is done.
-        """
+    async def _after_failure(self, task: Task[M], raised: BaseException) -> Attempt:
+        """Handle a handler's exception."""
         error = self._attempt_error(task, raised)
-        failure = task.failure = Failure(self._classifier.classify(raised), error)
+        failure = Failure(self._classify(task, raised), error)
         messages = task.messages
         location = batch_location(messages)
         if failure.kind is FailureKind.FATAL:
@@ -230,7 +258,7 @@ class Pool(Generic[M]):
             text = "%s was committed by its handler's transaction, and the handler then raised: %r"
             LOG.warning(text, location, error, exc_info=error)
             await self._finish_messages(messages, task)
-            return True
+            return Attempt(Verdict.DONE, failure)
 
         acknowledged = [message for message in messages if self.outcomes.is_decided(message)]
         if len(acknowledged) == len(messages):
@@ -238,17 +266,29 @@ class Pool(Generic[M]):
             # Without batching, the message continues to `give_up` below, which respects the handler's decision.
             if self._is_batched:
                 await self._finish_messages(messages, task)
-                return True
+                return Attempt(Verdict.DONE, failure)
         else:
             # Messages that the handler acknowledged before it raised are not retried.
             await self._finish_messages(acknowledged, task)
             task.acknowledged_messages = acknowledged
             self.log.log_failure(task, failure)
             if self._has_another_attempt(task, failure.kind):
-                return None
+                return Attempt(Verdict.RETRY, failure)
 
-        await self.outcomes.give_up(messages[0], error, task.failures + 1)
-        return False
+        await self.outcomes.give_up(messages[0], failure, task.failures + 1)
+        return Attempt(Verdict.GIVEN_UP, failure)
+
+    def _classify(self, task: Task[M], raised: BaseException) -> FailureKind:
+        """Return the meaning of a handler's exception, given the results of the other calls."""
+        kind = self._classifier.classify(raised)
+        if kind is not FailureKind.UNKNOWN:
+            return kind
+        with self._lock:
+            return self._outages.judge(task, monotonic(), always_counts=self._counts_every_failure())
+
+    def _counts_every_failure(self) -> bool:
+        """Return whether `retries` is given, or no success can follow because a bounded run has no new messages."""
+        return self.rules.retries is not None or (self.schedule.is_flushing and not self.schedule.has_new_messages)
 
     def _attempt_error(self, task: Task[M], error: BaseException) -> Exception:
         """Return the exception with which an attempt failed. Raise any that must stop the pool instead."""
@@ -282,63 +322,65 @@ class Pool(Generic[M]):
     def _has_another_attempt(self, task: Task[M], kind: FailureKind) -> bool:
         """Return whether a failed task is retried or split. Only a message that fails alone is given up."""
         # The fate of a message whose partition was released is up to its next owner.
-        is_released = task.is_overdue and bool(task.dropped)
-        if is_released or len(task.messages) > 1 or kind in (FailureKind.OUTAGE, FailureKind.FATAL):
+        is_released = task.ownership is not Ownership.OWNED and bool(task.dropped)
+        if is_released or len(task.messages) > 1:
             return True
-        return kind is FailureKind.UNKNOWN and task.failures < self.rules.retries
+        if kind is FailureKind.UNKNOWN:
+            return task.failures < self.rules.max_retries
+        return kind not in (FailureKind.BAD_MESSAGE, FailureKind.STUCK)
 
     async def _finish_messages(self, messages: list[M], task: Task[M]) -> None:
         for message in self.outcomes.finish(messages):
             await self.outcomes.give_up(message, None, task.failures + 1)
 
-    def _end_attempt(self, task: Task[M], is_done: bool | None) -> bool:
-        """Record the result of an attempt: done (`True`), failed permanently (`False`) or to be retried (`None`).
-
-        Return whether the idle workers must recompute when their next task is due.
-        """
-        affects_idle_workers = is_done is None or task is self.schedule.isolated_task or self._pause is not None
-        failure = task.failure
+    def _end_attempt(self, task: Task[M], attempt: Attempt) -> bool:
+        """Record the result of an attempt. Return whether idle workers must recompute when their next task is due."""
+        verdict, failure = attempt
+        is_retried = verdict is Verdict.RETRY
+        was_paused = self._pause is not None
+        affects_idle_workers = is_retried or was_paused or task is self.schedule.isolated_task
         if failure is not None:
-            task.failure = None
             self._record_failure(task, failure)
-        elif is_done and (self._pause is not None or self._streak.failed_calls):
-            # One success ends both the streak of failures and any pause for an outage.
-            self._streak.record_success()
-            self._end_pause()
+        elif not is_retried:
+            self._outages.record_success(task, monotonic())
+            if was_paused:
+                self._end_pause()
 
-        if is_done is None:
+        if is_retried:
             self._count_outcomes(list(task.acknowledged_messages), is_done=True)
             self._schedule_retry(task, FailureKind.FATAL if failure is None else failure.kind)
         else:
-            if task.is_reclaimed:
+            if task.ownership is Ownership.RECLAIMED:
                 # The worker may have reported these messages just before they were reclaimed.
                 self.outcomes.finish(task.messages)
             self.schedule.end(task)
-            self._count_outcomes(task.messages, is_done=is_done)
+            self._count_outcomes(task.messages, is_done=verdict is Verdict.DONE)
 
-        if failure is not None:
-            if is_done is not None or not task.messages:
-                self._streak.forget(task)
-            if not self.schedule.size:
-                # No message is left to probe with.
-                self._end_pause()
+        if failure is not None and not self.schedule.size:
+            # No message is left to probe with.
+            self._end_pause()
         return affects_idle_workers
 
     def _record_failure(self, task: Task[M], failure: Failure) -> None:
-        """Update the pause and the streak after a failed call."""
+        """Begin, continue or end the pause after a failed call."""
         now = monotonic()
+        kind = failure.kind
+        self._awaiting_success.discard(task)
+        is_outage = kind in (FailureKind.OUTAGE, FailureKind.SUSPECTED_OUTAGE)
+        if kind is FailureKind.UNKNOWN and self.rules.retries is None:
+            if self._counts_every_failure():
+                self._end_pause()
+            else:
+                is_outage = self._outages.suspects_outage
+
         if self._pause is not None:
-            self._pause.record_failure(task, now, is_bad_message=failure.kind is FailureKind.BAD_MESSAGE)
-        elif failure.kind is FailureKind.OUTAGE:
+            self._pause.record_failure(task, now, is_bad_message=kind is FailureKind.BAD_MESSAGE)
+        elif is_outage:
             self._pause = Pause(task, now)
             self._meter.set_paused(is_paused=True)
 
-        if failure.kind is FailureKind.OUTAGE and self._pause is not None:
+        if is_outage and self._pause is not None:
             self.log.log_pause(task, failure.error, now - self._pause.began_at)
-        elif failure.kind is FailureKind.UNKNOWN:
-            self._streak.record_failure()
-            if self._streak.is_long:
-                self.log.log_long_streak(self._streak.failed_calls, failure.error)
 
     def _end_pause(self) -> None:
         """End the pause, if there is one."""
@@ -346,29 +388,29 @@ class Pool(Generic[M]):
             self.log.log_resume(monotonic() - self._pause.began_at)
             self._pause = None
             self._meter.set_paused(is_paused=False)
+        if self._awaiting_success:
+            self.schedule.advance_retries(self._awaiting_success, monotonic())
+            self._awaiting_success.clear()
 
     def _schedule_retry(self, task: Task[M], kind: FailureKind) -> None:
         """Split a failed batch, or schedule the task's next attempt."""
         now = monotonic()
         if len(task.messages) > 1 and not self._must_back_off_whole(task, kind):
-            self._streak.forget(task)
             self.schedule.schedule_retry(task, now, split=True)
         # Only an ordinary failure uses up one of the task's retries. An outage has its own counter and backoff.
         elif kind is FailureKind.UNKNOWN:
             task.failures += 1
             self.schedule.schedule_retry(task, now + self.rules.retry_delay(task.failures))
-            if task.failures == 1:
-                self._streak.record_first_retry(task)
-            if self._streak.limits_reading:
-                self.log.log_limited_reading(self._streak.max_retrying)
         else:
             task.outage_failures += 1
             self.schedule.schedule_retry(task, now + outage_retry_delay(task.outage_failures))
+            if kind is FailureKind.SUSPECTED_OUTAGE:
+                self._awaiting_success.add(task)
 
     def _must_back_off_whole(self, batch: Task[M], kind: FailureKind) -> bool:
-        """Return whether splitting a batch further is pointless for now, because every call fails."""
-        is_suspected_outage = kind is FailureKind.UNKNOWN and self._streak.is_long
-        return is_suspected_outage and batch.is_part and batch.failures < self.rules.retries
+        """Return whether a batch uses up a retry instead of being split, because every call fails without a pause."""
+        is_all_failing = kind is FailureKind.UNKNOWN and self._outages.first_failures >= FAILURES_TO_STOP_SPLITTING
+        return is_all_failing and not self.is_paused and not batch.is_new and batch.failures < self.rules.max_retries
 
     def _count_outcomes(self, messages: list[M], *, is_done: bool) -> None:
         done, failed = self.outcomes.count(messages, is_done=is_done)

@@ -24,7 +24,6 @@ from strandline._workers.reporting import (
     WARNING_INTERVAL,
     HandlerWait,
     batch_location,
-    describe,
     location,
     most_retried,
 )
@@ -39,6 +38,7 @@ if TYPE_CHECKING:
 
     from strandline._base.partitions import Partition
     from strandline._strandline import Consumer
+    from strandline._workers.failures import Failure
     from strandline._workers.pool import DoneAndFailedCounts
     from strandline._workers.schedule import OrderingKey, Task
     from strandline.scan import Progress
@@ -340,7 +340,7 @@ class Processor(Runner[Message]):
 
         # A poll that waits would not notice that a throttled partition needs messages again.
         timeout = 0.0 if throttled else TICK
-        is_at_end: bool = await pool.result(self.consumer._poll(self.ledger.inbox, timeout, read_ahead.max_records))
+        is_at_end: bool = await pool.result(self.consumer._poll(self.ledger.inbox, timeout))
         if throttled and not is_at_end and not self.ledger.inbox:
             self._log_stalled_partitions()
             await pool.wait(read_ahead.is_low, THROTTLED_POLL_INTERVAL)
@@ -537,16 +537,12 @@ class Processor(Runner[Message]):
         self.ledger.finish(messages)
         return []
 
-    async def give_up(self, message: Message, error: Exception, tries: int) -> None:
+    async def give_up(self, message: Message, failure: Failure, tries: int) -> None:
         """Write a message to the dead-letter topic, or raise the error if no such topic is set."""
         if self.dead_letters is None:
-            if self.pool.is_async:
-                # The exception of a background task goes unnoticed until the task is awaited.
-                text = "process() is stopping because %s failed %d time(s) and no dead_letter topic is set: %s"
-                LOG.error(text, location(message), tries, describe(error))
-            raise error
+            self.raise_failure(message, failure.error, tries)
 
-        await self.dead_letters.write(message, self.group_id or "", tries, error)
+        await self.dead_letters.write(message, self.group_id or "", tries, failure.error)
         self.finish([message])
 
     def crashed(self, _message: Message) -> None:
@@ -559,7 +555,7 @@ def process(
     *,
     workers: int,
     order: _Order,
-    retries: int,
+    retries: int | None,
     backoff: float,
     dead_letter: str | None,
     reject_on: ExceptionClasses | None,
@@ -581,7 +577,7 @@ async def process_later(
     *,
     workers: int,
     order: _Order,
-    retries: int,
+    retries: int | None,
     backoff: float,
     dead_letter: str | None,
     reject_on: ExceptionClasses | None,

@@ -13,7 +13,6 @@ from strandline._workers.schedule import MAX_BYTES, M
 if TYPE_CHECKING:
     from strandline._workers.rules import Rules
     from strandline._workers.schedule import Schedule
-    from strandline._workers.streak import FailureStreak
 
 # The limit on the extended read-ahead, in addition to the pool's capacity.
 MAX_EXTRA_MESSAGES = 100_000
@@ -24,10 +23,9 @@ EXTENDED_BYTES_FACTOR = 2
 class ReadAhead(Generic[M]):
     """The limits on a pool's unfinished messages. Not thread-safe."""
 
-    def __init__(self, schedule: Schedule[M], streak: FailureStreak[M], rules: Rules, ahead: int) -> None:
+    def __init__(self, schedule: Schedule[M], rules: Rules, ahead: int) -> None:
         """Set the limits for a pool in which `ahead` messages may wait for a busy worker."""
         self._schedule = schedule
-        self._streak = streak
         self._workers = rules.workers
         #: The number of unfinished messages that keeps the workers busy. It is also the share of each partition.
         self.capacity = rules.workers * rules.batch_size + ahead
@@ -35,22 +33,17 @@ class ReadAhead(Generic[M]):
         self._low_watermark = self.capacity - ahead // 4
 
     @property
-    def max_records(self) -> int | None:
-        """The number of messages that the next read may return, or `None` for any number."""
-        return 1 if self._streak.limits_reading else None
-
-    @property
     def partition_bytes(self) -> int:
         """Each partition's share of bytes. It is the unused budget, so blocked partitions always leave some of it."""
         return EXTENDED_BYTES_FACTOR * MAX_BYTES - self._schedule.waiting_bytes
 
-    def is_full(self, now: float) -> bool:
+    def is_full(self) -> bool:
         """Return whether the loop must wait before it adds messages."""
-        return not self._accepts_messages(self.capacity, now)
+        return not self._accepts_messages(self.capacity)
 
-    def has_room(self, now: float) -> bool:
+    def has_room(self) -> bool:
         """Return whether a loop that was waiting can resume."""
-        return self._accepts_messages(self._low_watermark, now)
+        return self._accepts_messages(self._low_watermark)
 
     def is_extended(self) -> bool:
         """Return whether the pool has reached its capacity, so that the partitions' shares apply."""
@@ -64,11 +57,9 @@ class ReadAhead(Generic[M]):
         """Return whether a worker has nothing to do, but the read-ahead cannot grow."""
         return not self._can_extend() and self._has_starved_worker()
 
-    def _accepts_messages(self, limit: int, now: float) -> bool:
+    def _accepts_messages(self, limit: int) -> bool:
         if self._schedule.isolated_task is not None:
             return False
-        if self._streak.limits_reading:
-            return self._streak.is_read_due(now) and self._has_starved_worker() and self._can_extend()
         return self._is_below(limit) or (self._has_starved_worker() and self._can_extend())
 
     def _is_below(self, messages: int) -> bool:

@@ -24,6 +24,8 @@ WINDOW = 60.0
 # The delay before a wait for handlers is first logged, and the interval between later warnings, in seconds.
 FIRST_WARNING = 2.0
 WARNING_INTERVAL = 10.0
+# How long a handler runs before it is logged, in seconds.
+SLOW_HANDLER = 30.0
 FAIL_SOONER = "If that message is bad, pass its exception class as reject_on=, so that it is not retried"
 
 
@@ -72,13 +74,18 @@ class FailureLog:
     def log_failure(self, task: Task[M], failure: Failure) -> None:
         """Log a failed call. The first exception for a message or batch is a warning with its traceback."""
         # Outages and fatal errors have their own log messages.
-        if failure.kind in (FailureKind.OUTAGE, FailureKind.FATAL):
+        if failure.kind in (FailureKind.OUTAGE, FailureKind.SUSPECTED_OUTAGE, FailureKind.FATAL):
             return
 
         error = failure.error
         text = f"handler failed on {batch_location(task.messages)}"
         is_batch = len(task.messages) > 1
-        if is_batch and task.is_part:
+        if failure.kind is FailureKind.STUCK:
+            LOG.warning(
+                "%s, which is given up because no call has succeeded for ten minutes: %s", text, describe(error)
+            )
+            return
+        if is_batch and not task.is_new:
             LOG.info("%s, which is part of a split batch: %s", text, describe(error))
             return
 
@@ -114,7 +121,7 @@ class FailureLog:
         elif not self._has_logged_pause and self._count_error(error) <= MAX_TRACEBACKS:
             self._has_logged_pause = True
             self._quiet_until["pause"] = monotonic() + WINDOW
-            text = "paused until a handler call succeeds, because the handler failed on %s (pause_on): %s"
+            text = "paused until a handler call succeeds, because the handler failed on %s: %s"
             LOG.warning(text, location, describe(error), exc_info=error)
         else:
             LOG.info("paused, because the handler failed on %s: %s", location, describe(error))
@@ -125,24 +132,18 @@ class FailureLog:
         self._has_logged_pause = False
         LOG.log(level, "resumed after a pause of %.1f s", paused_seconds)
 
-    def log_long_streak(self, failed_calls: int, error: Exception) -> None:
-        """Suggest declaring the exception that many calls in a row have raised."""
-        if self.is_due("long streak"):
+    def log_slow_handlers(self, schedule: Schedule[M]) -> None:
+        """Log the handlers that have been running for a long time, for example because a dependency is frozen."""
+        now = monotonic()
+        slow = [task for task in schedule.running.copy() if now - task.started_at >= SLOW_HANDLER]
+        if slow and self.is_due("slow handler"):
+            slowest = min(slow, key=lambda task: task.started_at)
             LOG.warning(
-                "%d handler calls in a row have failed, most recently with %s. If a dependency is down, pass the "
-                "exception class as pause_on=, so that good messages do not use up their retries. If the messages "
-                "are bad, pass it as reject_on=",
-                failed_calls,
-                describe(error),
-            )
-
-    def log_limited_reading(self, retrying: int) -> None:
-        """Explain why the pool reads only one message at a time."""
-        if self.is_due("limited reading"):
-            LOG.warning(
-                "reading only one message per second until a handler call succeeds, because %d messages or batches "
-                "that failed since the last success are waiting for their retries",
-                retrying,
+                "the handler for %s has been running for %d s (%d slow handler(s) in total). If it is waiting for a "
+                "dependency, give that call a timeout",
+                batch_location(slowest.messages),
+                now - slowest.started_at,
+                len(slow),
             )
 
     def log_full_read_ahead(self, schedule: Schedule[M]) -> None:

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from strandline.typing import ExceptionClasses
 
 LOG = logging.getLogger("strandline")
+DEFAULT_RETRIES = 5
 # Maximum retry backoff, in seconds.
 MAX_BACKOFF = 60.0
 # Cap on the backoff exponent, which keeps the power of two from overflowing a float.
@@ -26,7 +27,8 @@ class Rules(NamedTuple):
 
     handler: Callable[[Any], object]
     workers: int
-    retries: int
+    # `None` if failures use up the default retries only while other calls succeed.
+    retries: int | None
     backoff: float
     reject_on: ExceptionClasses | None = None
     pause_on: ExceptionClasses | None = None
@@ -40,13 +42,20 @@ class Rules(NamedTuple):
         """The maximum number of messages in one handler call."""
         return self.max_records or 1
 
+    @property
+    def max_retries(self) -> int:
+        """The number of retries that a message may use up."""
+        return DEFAULT_RETRIES if self.retries is None else self.retries
+
     def retry_delay(self, failures: int) -> float:
         """Return the seconds to wait after this many failed attempts, of which there is at least one."""
         return min(self.backoff * 2.0 ** min(failures - 1, MAX_DOUBLINGS), MAX_BACKOFF)
 
     def check(self, *, is_async: bool) -> None:
         """Raise a `ValueError` if a number is out of range, and a `TypeError` for a handler of the wrong kind."""
-        minimums = {"workers": 1, "retries": 0, "backoff": 0}
+        minimums = {"workers": 1, "backoff": 0}
+        if self.retries is not None:
+            minimums.update(retries=0)
         if self.max_records is not None:
             minimums.update(max_records=1, max_wait=0)
 
@@ -59,10 +68,10 @@ class Rules(NamedTuple):
 
         check(self.handler, is_async=is_async, is_batched=self.max_records is not None)
 
-        if self.backoff > MAX_BACKOFF and self.retries:
+        if self.backoff > MAX_BACKOFF and self.max_retries:
             LOG.warning(
-                "backoff is %g s, but retries are at most %g s apart. To wait out an outage, use pause_on=. To retry a "
-                "message much later, send it to a topic of delayed messages",
+                "backoff is %g s, but retries are at most %g s apart. To retry a message much later, send it to a "
+                "topic of delayed messages",
                 self.backoff,
                 MAX_BACKOFF,
             )

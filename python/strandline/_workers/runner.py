@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from strandline._base.progress import counted
 from strandline._workers.control import DEADLINE, LOG, TICK, Supervisor, complete, terminable
 from strandline._workers.dead_letters import DeadLetters
 from strandline._workers.exiting import RunningCall, suspend_if_overdue, suspend_task_if_exiting
-from strandline._workers.reporting import HandlerWait
+from strandline._workers.reporting import HandlerWait, describe, location
 from strandline._workers.schedule import M
 from strandline._workers.sigterm_exit import exit_hooks_after_sigterm
 from strandline._workers.task_pool import TaskPool
@@ -37,7 +37,7 @@ class Runner(Generic[M]):
 
         outcomes: Any = self
         self.pool: Pool[M] = (TaskPool if is_async else ThreadPool)(rules, ahead, outcomes, control, meter)
-        self.supervisor = None if is_async else Supervisor(control, self._watch_shutdown)
+        self.supervisor = None if is_async else Supervisor(control, self._watch)
 
         self._shutdown_wait: HandlerWait | None = None
         self._watch_timer: asyncio.TimerHandle | None = None
@@ -63,7 +63,7 @@ class Runner(Generic[M]):
         self, dead_letter: str | None, producer: Callable[[], Any], progress: Progress, *names: str
     ) -> ProcessResult:
         """Run the loop with threads. `names` are the progress bar's label and unit."""
-        supervisor = self.supervisor or Supervisor(self.control, self._watch_shutdown)
+        supervisor = self.supervisor or Supervisor(self.control, self._watch)
         with terminable(self.control), exit_hooks_after_sigterm(self.control), RunningCall(self.control):
             try:
                 complete(self._open_dead_letters(dead_letter, producer))
@@ -88,7 +88,7 @@ class Runner(Generic[M]):
             try:
                 await self._open_dead_letters(dead_letter, producer)
                 with counted(progress, *names) as self.pool.on_progress:
-                    self._watch_shutdown_later()
+                    self._watch_later()
                     await self._run_loop()
             finally:
                 if self._watch_timer is not None:
@@ -100,11 +100,22 @@ class Runner(Generic[M]):
             raise self.control.error
         return ProcessResult(self.pool.done_count, self.pool.failed_count)
 
-    def _watch_shutdown(self) -> None:
-        """Log a slow shutdown. This runs outside the loop, which may be blocked in a request."""
+    def raise_failure(self, message: M, error: Exception, tries: int) -> NoReturn:
+        """Stop because a message has failed, and there is no dead-letter topic for it."""
+        if self.pool.is_async:
+            # The exception of a background task goes unnoticed until the task is awaited.
+            text = "process() is stopping because %s failed %d time(s) and no dead_letter topic is set: %s"
+            LOG.error(text, location(message), tries, describe(error))
+        raise error
+
+    def _watch(self) -> None:
+        """Log slow handlers and a slow shutdown. This runs outside the loop, which may be blocked in a request."""
         control = self.control
         suspend_if_overdue(control)
-        if not control.is_stopping or control.is_abandoned:
+        if not control.is_stopping:
+            self.pool.log.log_slow_handlers(self.pool.schedule)
+            return
+        if control.is_abandoned:
             return
 
         if self._shutdown_wait is None:
@@ -117,9 +128,9 @@ class Runner(Generic[M]):
             LOG.warning("giving up on the cluster after %g s: uncommitted work will be redelivered", DEADLINE)
             raise KeyboardInterrupt
 
-    def _watch_shutdown_later(self) -> None:
-        self._watch_timer = asyncio.get_running_loop().call_later(TICK, self._watch_shutdown_later)
-        self._watch_shutdown()
+    def _watch_later(self) -> None:
+        self._watch_timer = asyncio.get_running_loop().call_later(TICK, self._watch_later)
+        self._watch()
 
     async def _open_dead_letters(self, dead_letter: str | None, producer: Callable[[], Any]) -> None:
         if dead_letter is not None:

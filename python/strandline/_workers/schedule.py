@@ -16,18 +16,19 @@ Messages move as slices of a list. A slice is examined message by message only i
 from __future__ import annotations
 
 import heapq
+import math
 from collections import Counter, deque
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from enum import Enum
 from itertools import accumulate, compress, islice
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
 from strandline._strandline import _total_size
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Sequence
+    from collections.abc import Callable, Collection, Container, Sequence
 
     from strandline._strandline import Message
-    from strandline._workers.failures import Failure
 
 M = TypeVar("M", bound="Message")
 # Messages with the same ordering key run in order. A message whose key is `None` waits for no other message.
@@ -44,33 +45,40 @@ def no_ordering_keys(messages: list[M]) -> list[OrderingKey]:
     return [None] * len(messages)
 
 
+class Ownership(Enum):
+    """How a rebalance has affected a task's current attempt."""
+
+    OWNED = "owned"
+    # A rebalance has stopped waiting for the attempt.
+    OVERDUE = "overdue"
+    # The attempt was overdue, and a dropped message then came back.
+    RECLAIMED = "reclaimed"
+
+
 class Task(Generic[M]):
     """Messages that the handler processes in one call."""
 
+    # Whether this is the first call with these messages.
+    is_new = True
     # The number of attempts that have been used up, and the number of calls that failed because of an outage.
     failures = 0
     outage_failures = 0
-    # Whether the task was split from a failed batch.
-    is_part = False
-    # Set after a failed call: its cause, and the messages that its handler acknowledged.
-    failure: Failure | None = None
+    # When the current attempt began, and when the first and the latest undeclared failure happened.
+    started_at = math.inf
+    first_failed_at = math.inf
+    failed_at = math.inf
+
+    ownership = Ownership.OWNED
+    # The messages that the handler acknowledged before it raised, and those that were dropped during the current
+    # attempt. Neither are retried.
     acknowledged_messages: Sequence[M] = ()
-    # The messages that were dropped during the current attempt. They are not retried.
     dropped: frozenset[M] = frozenset()
-    # Whether a rebalance stopped waiting for the current attempt, and whether a dropped message then came back.
-    is_overdue = False
-    is_reclaimed = False
 
     def __init__(self, messages: list[M], keys: list[OrderingKey], size: int) -> None:
         """Create a task with no attempts yet. `keys` has each message's ordering key, and `size` is in bytes."""
         self.messages = messages
         self.keys = keys
         self.size = size
-
-    @property
-    def is_new(self) -> bool:
-        """Whether no handler has received the messages yet."""
-        return not (self.failures or self.outage_failures or self.is_part)
 
 
 @dataclass(frozen=True)
@@ -164,6 +172,7 @@ class Schedule(Generic[M]):
                 return None
 
         self.waiting_bytes -= task.size
+        task.started_at = now
         self.running.add(task)
         return task
 
@@ -181,6 +190,13 @@ class Schedule(Generic[M]):
         order = sorted(range(len(incoming)), key=lambda index: index not in promoted)
         self._incoming = [incoming[index] for index in order]
         self._incoming_start = 0
+
+    def advance_retries(self, tasks: Container[Task[M]], due: float) -> None:
+        """Make the pending retries of these tasks due no later than `due`."""
+        self.retries = [
+            replace(retry, due_at=min(retry.due_at, due)) if retry.task in tasks else retry for retry in self.retries
+        ]
+        heapq.heapify(self.retries)
 
     def started_messages(self) -> list[M]:
         """Return the messages that are running or await a retry. Any thread can call this method."""
@@ -212,7 +228,8 @@ class Schedule(Generic[M]):
             self._remove_messages(task, lambda message: id(message) in acknowledged_ids or message in task.dropped)
         task.acknowledged_messages = ()
         task.dropped = frozenset()
-        task.is_overdue = False
+        task.ownership = Ownership.OWNED
+        task.is_new = False
         if not task.messages:
             return
 
@@ -256,7 +273,7 @@ class Schedule(Generic[M]):
         if message not in task.dropped:
             return False
         task.dropped -= {message}
-        task.is_reclaimed = True
+        task.ownership = Ownership.RECLAIMED
         return True
 
     def _remove_from_running(self, task: Task[M]) -> None:
@@ -408,7 +425,8 @@ def _task_of(messages: list[M], keys: list[OrderingKey]) -> Task[M]:
 def _part_of(task: Task[M], messages: list[M], keys: list[OrderingKey]) -> Task[M]:
     """Return a task with some messages of another. A single message gets its own attempts."""
     part = _task_of(messages, keys)
-    part.is_part = True
+    part.is_new = False
+    part.first_failed_at = task.first_failed_at
     if len(messages) > 1:
         part.failures = task.failures
     return part

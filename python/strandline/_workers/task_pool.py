@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK
 from strandline._workers.handlers import await_for, traced
-from strandline._workers.pool import CURRENT_MESSAGES, Pool
+from strandline._workers.pool import CURRENT_MESSAGES, SUCCEEDED, Pool
 from strandline._workers.schedule import M
 
 if TYPE_CHECKING:
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import HandlerMeter
     from strandline._workers.control import Control
-    from strandline._workers.pool import Outcomes
+    from strandline._workers.pool import Attempt, Outcomes
     from strandline._workers.rules import Rules
     from strandline._workers.schedule import Task
 
@@ -148,8 +148,8 @@ class TaskPool(Pool[M]):
                     # The end of a batch can unblock more messages than this worker has taken.
                     self._worker_wakeup.notify()
 
-                is_done = await self._run_attempt(task, handler)
-                if self._end_attempt(task, is_done):
+                attempt = await self._run_attempt(task, handler)
+                if self._end_attempt(task, attempt):
                     self._worker_wakeup.notify_all()
         except BaseException as error:  # the caller raises it
             # Cancellation is not an error if closing the pool caused it.
@@ -165,8 +165,8 @@ class TaskPool(Pool[M]):
             self._awaited_condition = None
             self._loop_wakeup.notify()
 
-    async def _run_attempt(self, task: Task[M], handler: Callable[[Any], object]) -> bool | None:
-        """Call the handler once. Return `True` if the task is done, `False` if it failed, or `None` to retry it."""
+    async def _run_attempt(self, task: Task[M], handler: Callable[[Any], object]) -> Attempt:
+        """Call the handler once."""
         messages = task.messages
         CURRENT_MESSAGES.set(messages)
         if task is self.schedule.isolated_task:
@@ -187,7 +187,7 @@ class TaskPool(Pool[M]):
 
         self._meter.end(call, has_failed=False)
         await self._finish_messages(messages, task)
-        return True
+        return SUCCEEDED
 
     async def _after_cancellation(self) -> None:
         """Yield so that the loop can close the pool if it was cancelled too, as happens when `asyncio.run` ends."""

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
 from strandline._workers.handlers import traced, wait_for
-from strandline._workers.pool import CURRENT_MESSAGES, Pool
+from strandline._workers.pool import CURRENT_MESSAGES, INTERRUPTED, SUCCEEDED, Pool
 from strandline._workers.schedule import M
 
 if TYPE_CHECKING:
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import HandlerMeter
     from strandline._workers.control import Control
-    from strandline._workers.pool import Outcomes
+    from strandline._workers.pool import Attempt, Outcomes
     from strandline._workers.rules import Rules
     from strandline._workers.schedule import Task
 
@@ -60,7 +60,6 @@ class ThreadPool(Pool[M]):
     def _run_worker(self) -> None:
         """Run one worker thread: take tasks from the schedule and call the handler, until the pool stops.
 
-        `is_done` is `True` after a success, `False` after a permanent failure, and `None` if the task must be retried.
         `complete` runs a coroutine synchronously, so that threads can share code with the asyncio pool.
         """
         CURRENT.set(self.control)
@@ -68,8 +67,8 @@ class ThreadPool(Pool[M]):
         outcomes = self.outcomes
 
         task: Task[M] | None = None
-        is_done: bool | None = None
-        while (task := self._end_attempt_and_start_next(task, is_done)) is not None:
+        attempt = INTERRUPTED
+        while (task := self._end_attempt_and_start_next(task, attempt)) is not None:
             messages = task.messages
             CURRENT_MESSAGES.set(messages)
             try:
@@ -83,22 +82,22 @@ class ThreadPool(Pool[M]):
                         wait_for(result)
                 except BaseException as error:  # it may belong to the message
                     self._meter.end(call, has_failed=True)
-                    is_done = complete(self._after_failure(task, error))
+                    attempt = complete(self._after_failure(task, error))
                     continue
 
                 self._meter.end(call, has_failed=False)
                 for message in outcomes.finish(messages):
                     complete(outcomes.give_up(message, None, task.failures + 1))
-                is_done = True
+                attempt = SUCCEEDED
             except BaseException as error:  # the caller raises it
                 self.control.stop(error)
-                is_done = None
+                attempt = INTERRUPTED
 
-    def _end_attempt_and_start_next(self, ended: Task[M] | None, is_done: bool | None) -> Task[M] | None:
+    def _end_attempt_and_start_next(self, ended: Task[M] | None, attempt: Attempt) -> Task[M] | None:
         """Record the result of the previous attempt, and return the next task, or `None` if the pool is stopping."""
         schedule = self.schedule
         with self._lock:
-            if ended is not None and self._end_attempt(ended, is_done):
+            if ended is not None and self._end_attempt(ended, attempt):
                 self._worker_wakeup.notify_all()
 
             while True:

@@ -11,6 +11,7 @@ from asyncio import CancelledError
 from typing import TYPE_CHECKING
 
 from strandline._strandline import AsyncDelivery, Delivery, RecordMetadata
+from strandline.errors import KafkaError
 from strandline.opentelemetry._attributes import MESSAGE_COUNT, OFFSET, PARTITION
 from strandline.opentelemetry._errors import end_span, guarded
 
@@ -92,10 +93,10 @@ def end_pending_sends() -> None:
 
 
 def end_table_send(span: Span, sent: SentTable | None, error: BaseException | None) -> None:
-    """End the span of `send_table`, which has failed if it raised or if any row failed."""
+    """End the span of `send_table`, whose exception has the result if rows failed."""
+    if isinstance(error, KafkaError):
+        sent = error.result
     if sent is not None:
         with guarded():
             span.set_attribute(MESSAGE_COUNT, sent.rows + len(sent.failed))
-        # Prefer a row's own error to one that another row caused.
-        error = min((row_error for _, row_error in sent.failed), key=lambda cause: cause.collateral, default=None)
     end_span(span, error)

@@ -171,9 +171,9 @@ class Queue(_Base):
     loop body in `with message:`. If the body raises an exception, the message is released for redelivery.
     Multiple threads can iterate over the same queue, and Ctrl-C interrupts the wait for a message.
 
-    With the default implicit acknowledgement, the current message is accepted when the loop advances or
-    exits through `break` or `return`, even if your code has not finished processing the message. If the
-    loop exits in any other way, the message is released.
+    With the default implicit acknowledgement, the current message is accepted when the loop advances,
+    even if your code has not finished processing the message. A loop that ends early, as with `break`,
+    releases its unacknowledged message.
     """
 
     __slots__ = ()
@@ -205,7 +205,7 @@ class Queue(_Base):
         handler: Callable[[QueueMessage], object],
         *,
         workers: int = 1,
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -216,8 +216,8 @@ class Queue(_Base):
 
         A message is accepted when `handler` returns, unless the handler has already acknowledged it. If the
         handler raises an exception, the message is retried. After the last retry, it is sent to
-        `dead_letter`, or rejected if there is no dead-letter topic. A fatal client error, such as
-        `ProducerFencedError`, is re-raised instead, and the message is returned to the group.
+        `dead_letter`. Without a dead-letter topic, the exception is re-raised and the message is returned to
+        the group. So is a fatal client error, such as `ProducerFencedError`.
 
         On Ctrl-C, SIGTERM, `stop` or `close`, in-flight messages finish, and the rest are returned to the
         group without increasing their delivery count. A second Ctrl-C returns the in-flight messages too,
@@ -230,15 +230,17 @@ class Queue(_Base):
             `AsyncQueue.process` instead.
         workers : int, default 1
             Number of worker threads.
-        retries : int, default 5
-            Maximum number of retries for a failed message.
+        retries : int, optional
+            Maximum number of retries for a failed message. By default, there are 5, and failures
+            count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
         reject_on : type or tuple of type, optional
-            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+            Exceptions that mean that a message is bad. The message is dead-lettered or rejected
+            immediately, without retries.
         pause_on : type or tuple of type, optional
             Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
             time until a call succeeds. The message stays locked, and is never dead-lettered.
@@ -272,7 +274,7 @@ class Queue(_Base):
         dead_letter = None if dead_letter is None else convert.topic("dead_letter", dead_letter)
         backoff = convert.seconds("backoff", backoff)
         runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, is_async=False)
-        return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
+        return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "messages")
 
     run = process
 
@@ -283,7 +285,7 @@ class Queue(_Base):
         max_records: int = 100,
         max_wait: Duration = 0.1,
         workers: int = 1,
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -296,7 +298,7 @@ class Queue(_Base):
         that it has not acknowledged itself are accepted.
 
         If the handler raises an exception, the unacknowledged messages are split repeatedly to find those
-        that fail alone. Only those are sent to `dead_letter`, or rejected if there is no dead-letter topic.
+        that fail alone. Only those are retried, and then fail as they do in `process`.
 
         Parameters
         ----------
@@ -309,15 +311,17 @@ class Queue(_Base):
             How long an idle worker waits for a partial batch to fill, in seconds.
         workers : int, default 1
             Number of worker threads.
-        retries : int, default 5
-            Maximum number of retries for each message that fails alone.
+        retries : int, optional
+            Maximum number of retries for each message that fails alone. By default, there are 5, and
+            failures count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
         reject_on : type or tuple of type, optional
-            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+            Exceptions that mean that a message is bad. The message is dead-lettered or rejected
+            immediately, without retries.
         pause_on : type or tuple of type, optional
             Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
             time until a call succeeds. The message stays locked, and is never dead-lettered.
@@ -348,7 +352,7 @@ class Queue(_Base):
         backoff = convert.seconds("backoff", backoff)
         batching = _batching(max_records, max_wait)
         runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=False)
-        return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "jobs")
+        return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "messages")
 
     def close(self) -> None:
         """Send pending acknowledgements, return unfinished messages and leave the group.
@@ -427,7 +431,7 @@ class AsyncQueue(_Base):
         handler: Callable[[QueueMessage], Awaitable[object]],
         *,
         workers: int = 1,
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -446,15 +450,17 @@ class AsyncQueue(_Base):
             loop.
         workers : int, default 1
             Maximum number of messages to process concurrently.
-        retries : int, default 5
-            Maximum number of retries for a failed message.
+        retries : int, optional
+            Maximum number of retries for a failed message. By default, there are 5, and failures
+            count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
         reject_on : type or tuple of type, optional
-            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+            Exceptions that mean that a message is bad. The message is dead-lettered or rejected
+            immediately, without retries.
         pause_on : type or tuple of type, optional
             Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
             time until a call succeeds. The message stays locked, and is never dead-lettered.
@@ -472,7 +478,7 @@ class AsyncQueue(_Base):
         backoff = convert.seconds("backoff", backoff)
         runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, is_async=True)
         return await runner.run_later(
-            dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
+            dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "messages"
         )
 
     run = process
@@ -484,7 +490,7 @@ class AsyncQueue(_Base):
         max_records: int = 100,
         max_wait: Duration = 0.1,
         workers: int = 1,
-        retries: int = 5,
+        retries: int | None = None,
         backoff: Duration = 1.0,
         dead_letter: TopicName | None = None,
         reject_on: ExceptionClasses | None = None,
@@ -507,15 +513,17 @@ class AsyncQueue(_Base):
             How long an idle worker waits for a partial batch to fill, in seconds.
         workers : int, default 1
             Maximum number of batches to process concurrently.
-        retries : int, default 5
-            Maximum number of retries for each message that fails alone.
+        retries : int, optional
+            Maximum number of retries for each message that fails alone. By default, there are 5, and
+            failures count only while other calls succeed, so that an outage pauses the workers instead.
         backoff : float, str or timedelta, default 1.0
             Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
         dead_letter : str or Topic, optional
             Dead-letter topic for messages that exhaust their retries, are rejected, or reach the group's
             delivery limit. The `__dlq.errors.*` headers record each message's origin and error.
         reject_on : type or tuple of type, optional
-            Exceptions that mean that a message is bad. The message fails immediately, without retries.
+            Exceptions that mean that a message is bad. The message is dead-lettered or rejected
+            immediately, without retries.
         pause_on : type or tuple of type, optional
             Exceptions that mean that a dependency is down. The workers pause, and probe with one call at a
             time until a call succeeds. The message stays locked, and is never dead-lettered.
@@ -534,7 +542,7 @@ class AsyncQueue(_Base):
         batching = _batching(max_records, max_wait)
         runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, *batching, is_async=True)
         return await runner.run_later(
-            dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "jobs"
+            dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "messages"
         )
 
     async def close(self) -> None:

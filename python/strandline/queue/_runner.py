@@ -5,7 +5,7 @@ The native queue keeps each message locked until it is acknowledged, and returns
 A message that crashes the process cannot be detected directly, but each crash uses up one of its delivery attempts.
 Once half of them are used, the message runs in isolation, including all its retries, so that neither it nor other
 messages lose deliveries to each other's crashes. On its last delivery, the message is dead-lettered without running,
-because the group would discard it after another crash.
+because the group would discard it after another crash. Without a dead-letter topic, the native queue raises instead.
 """
 
 from __future__ import annotations
@@ -19,11 +19,14 @@ from typing import TYPE_CHECKING
 from strandline._base.clock import monotonic
 from strandline._strandline import QueueMessage
 from strandline._workers.control import TICK, Control
+from strandline._workers.failures import FailureKind
+from strandline._workers.reporting import describe, location
 from strandline._workers.runner import Runner
 from strandline.errors import InvalidRequestError
 
 if TYPE_CHECKING:
     from strandline._strandline import NativeQueue
+    from strandline._workers.failures import Failure
     from strandline._workers.pool import DoneAndFailedCounts
     from strandline._workers.rules import Rules
 
@@ -176,18 +179,17 @@ class QueueRunner(Runner[QueueMessage]):
                 rejected.append(job)
         return rejected
 
-    async def give_up(self, job: QueueMessage, error: Exception | None, _tries: int) -> None:
-        """Write a message to the dead-letter topic, or reject it if no such topic is set."""
+    async def give_up(self, job: QueueMessage, failure: Failure | None, tries: int) -> None:
+        """Write a message to the dead-letter topic. Without one, reject it for `reject_on`, and otherwise raise."""
         if job.decided and not job._awaits_letter:
             self._note_decision(job)
-            return
-
-        if self.dead_letters is not None:
-            await self._write_dead_letter(job, "rejected by its handler" if error is None else error)
-            return
-        job.reject()
-        location = f"{job.topic}-{job.partition} at offset {job.offset}"
-        LOG.warning("%s was rejected because its last attempt failed", location, exc_info=error)
+        elif self.dead_letters is not None or failure is None:
+            await self._write_dead_letter(job, "rejected by its handler" if failure is None else failure.error)
+        elif failure.kind is FailureKind.BAD_MESSAGE:
+            job.reject()
+            LOG.warning("%s was rejected because of reject_on: %s", location(job), describe(failure.error))
+        else:
+            self.raise_failure(job, failure.error, tries)
 
     def crashed(self, job: QueueMessage) -> None:
         """Release a message whose handler terminated the loop, so that it uses up a delivery as it would in a crash."""

@@ -36,7 +36,7 @@ def last_messages(
         return messages
 
     deadline = None if timeout is None else monotonic() + timeout
-    with cluster.consumer() as consumer:
+    with cluster.consumer(isolation_level="read_uncommitted") as consumer:
         consumer.assign(list(ranges))
         for partition, (start, _) in ranges.items():
             consumer.seek(partition, start)

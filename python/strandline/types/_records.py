@@ -109,7 +109,8 @@ class SentTable(NamedTuple):
     partitions : dict of int to SentPartition
         Row count and offsets for each partition.
     failed : list of (int, KafkaError)
-        Zero-based index and exception of each failed row.
+        Zero-based index and exception of each failed row. If there are any, `send_table` raises, and
+        this result is the exception's `result` attribute.
     """
 
     rows: int

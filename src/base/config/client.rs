@@ -175,7 +175,8 @@ pub mod consumer {
         GROUP_REMOTE_ASSIGNOR: Option<Text> = "group.remote.assignor", (null), Any, Medium, Honoured;
         /// Partition assignment strategies, in order of preference.
         PARTITION_ASSIGNMENT_STRATEGY: List = "partition.assignment.strategy", ("range,cooperative-sticky"), Any, Medium, Honoured;
-        /// Where to start when the committed offset is missing or out of range.
+        /// Where to start when the committed offset is missing or out of range. If this is not set, a consumer with a
+        /// `group.id` uses `earliest`.
         AUTO_OFFSET_RESET: Text = "auto.offset.reset", ("latest"), OneOfOrPrefix(&["latest", "earliest", "none"], "by_duration:"), Medium, Honoured;
         /// Whether to periodically commit the offsets of records returned to the application.
         ENABLE_AUTO_COMMIT: Bool = "enable.auto.commit", (true), Any, Medium, Honoured;
@@ -198,7 +199,7 @@ pub mod consumer {
         /// Maximum bytes per partition in a fetch response.
         MAX_PARTITION_FETCH_BYTES: Bytes = "max.partition.fetch.bytes", (MIB), AtLeast(0), High, Honoured;
         /// `read_committed` hides records from open and aborted transactions.
-        ISOLATION_LEVEL: Text = "isolation.level", ("read_uncommitted"), OneOf(&["read_committed", "read_uncommitted"]), Medium, Honoured;
+        ISOLATION_LEVEL: Text = "isolation.level", ("read_committed"), OneOf(&["read_committed", "read_uncommitted"]), Medium, Honoured;
         /// Whether a batch's CRC is checked.
         CHECK_CRCS: Bool = "check.crcs", (true), Any, Low, Honoured;
         /// The consumer's rack, used to fetch from a nearby replica.

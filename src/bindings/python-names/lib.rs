@@ -75,12 +75,12 @@ names! {
     arguments = "strandline._base.arguments": ArgumentError;
     arrays = "strandline._sending.arrays": as_json, as_table;
     callbacks = "strandline._sending.callbacks": add, wait;
-    closing = "strandline._base.closing": Polled, has_program_returned, has_stopped_early, is_orderly_call, task_end,
-        watch_exit;
+    closing = "strandline._base.closing": Polled, has_program_returned, has_stopped_early, is_exiting_cleanly,
+        is_failing, is_orderly_call, task_end, watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
     differences = "strandline.differences": Differences;
-    errors = "strandline.errors": BufferExhaustedError, ClosedError, ClusterFailedError, ForkedError, JobError,
-        KafkaError, NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
+    errors = "strandline.errors": BufferExhaustedError, ClosedError, ClusterFailedError, DecodeError, ForkedError,
+        JobError, KafkaError, NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
     exit_hooks = "strandline._base.exit_hooks": run;
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
@@ -91,7 +91,6 @@ names! {
     html = "strandline._base.html": console, message;
     job_admin = "strandline._job_admin": delete_from_command, delete_job, jobs;
     latest = "strandline.scan._latest": latest;
-    loops = "strandline.queue._loops": Loop, advise, warn;
     mapping = "strandline.mapping": AsyncTopicMapping, TopicMapping;
     metrics = "strandline.metrics": Metrics;
     mirror = "strandline.mirror": Mirror, MirrorError;

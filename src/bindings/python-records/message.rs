@@ -229,9 +229,7 @@ impl Message {
 
     fn decode_error(&self, part: &str, reason: &str) -> PyErr {
         let RecordId { topic, partition, offset } = self.record_id();
-        PyValueError::new_err(format!(
-            "the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}"
-        ))
+        errors::undecodable(format!("the {part} at offset {offset} of {topic}-{partition} cannot be decoded: {reason}"))
     }
 }
 
@@ -376,7 +374,7 @@ impl Message {
     ///
     /// Raises
     /// ------
-    /// ValueError
+    /// DecodeError
     ///     If the data is not valid JSON.
     ///
     /// Examples
@@ -404,7 +402,7 @@ impl Message {
             let RecordId { topic, partition, offset } = self.record_id();
             // A leading zero is the schema registry's magic byte.
             let advice = if data.as_bytes().first() == Some(&0) { "; decode() reads values with a schema" } else { "" };
-            PyValueError::new_err(format!(
+            errors::undecodable(format!(
                 "the {part} at offset {offset} of {topic}-{partition} is not JSON: it is {} ({}){advice}",
                 bytes_repr(Some(data.as_bytes())),
                 cause.value(py)
@@ -432,7 +430,7 @@ impl Message {
     ///
     /// Raises
     /// ------
-    /// ValueError
+    /// DecodeError
     ///     If the data cannot be decoded. JSON Schema data is parsed but not validated.
     /// SchemaRegistryError
     ///     If the schema is not in the registry.
@@ -471,6 +469,8 @@ impl Message {
             None => objects::json(py, framed.data, &json_type(&schema)).map_err(|error| {
                 if error.is_instance_of::<PyArithmeticError>(py) {
                     decode_error("the exponent of a number is too large for a Decimal: a scan returns it as text")
+                } else if error.is_instance_of::<PyValueError>(py) {
+                    decode_error(&error.value(py).to_string())
                 } else {
                     error
                 }
@@ -501,7 +501,7 @@ impl Message {
     ///
     /// Raises
     /// ------
-    /// ValueError
+    /// DecodeError
     ///     If the data has no schema ID, or does not identify one type of its schema.
     /// SchemaRegistryError
     ///     If the schema is not in the registry.

@@ -20,8 +20,10 @@ use strandline_network::preconnect;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
+use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::convert::{header_pairs, untracked};
 use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::lost_records::{LostRecords, Reporting};
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds};
 use strandline_python_source::ClusterSource;
 use strandline_python_source::settings::Config;
@@ -184,9 +186,7 @@ faces! {
     waits {
         /// Send all buffered records immediately and wait until each succeeds or fails.
         ///
-        /// A failed record does not make `flush` raise an exception. To detect a failure, check the delivery
-        /// that `send` returned. Failures that you have not checked are logged as errors. `Producer.flush` also
-        /// waits for the deliveries' callbacks, unless it is called from one.
+        /// `Producer.flush` also waits for the deliveries' callbacks, unless it is called from one.
         ///
         /// Parameters
         /// ----------
@@ -197,6 +197,9 @@ faces! {
         /// ------
         /// RequestTimedOutError
         ///     If the timeout expires.
+        /// KafkaError
+        ///     If a record was not written, and you have not retrieved that error from its delivery. The
+        ///     exception counts all such records, and each is reported only once.
         ///
         /// Examples
         /// --------
@@ -221,7 +224,7 @@ faces! {
             Ok(Call::raw(flushing, move |py, done| {
                 let remaining = timeout.map(|timeout| timeout.saturating_sub(started_at.elapsed()));
                 let have_callbacks_ended = callbacks::wait(py, state.id(), remaining)?;
-                state.report_failures(py)?;
+                state.reporter.report(py, Reporting::Raise)?;
                 match done {
                     Ok(()) if have_callbacks_ended => Ok(py.None()),
                     Ok(()) => Err(errors::timed_out("some delivery callbacks had not finished", timeout)),
@@ -232,25 +235,22 @@ faces! {
 
         /// Flush buffered records and close the producer.
         ///
-        /// Failures that you have not checked are logged as errors. `Producer.close` also waits for the
-        /// deliveries' callbacks. Calling this method again has no effect.
+        /// `Producer.close` also waits for the deliveries' callbacks. Calling this method again has no effect.
         ///
         /// Parameters
         /// ----------
         /// timeout : float, str or timedelta, optional
         ///     Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms`. Records that are still
-        ///     pending after the timeout are abandoned, and their deliveries raise `ClosedError`.
+        ///     pending after the timeout are abandoned, and fail with `ClosedError`.
+        ///
+        /// Raises
+        /// ------
+        /// KafkaError
+        ///     If a record was not written, and you have not retrieved that error from its delivery. The
+        ///     producer is closed anyway. With a `transactional_id`, the commit raises the error instead.
         #[pyo3(signature = (timeout=None))]
         fn close(&self, py, #[pyo3(from_py_with = arg::timeout)] timeout: Option<f64>) -> Call {
-            let inner = self.inner()?.clone();
-            let within = convert::timeout(timeout)?.unwrap_or(inner.sender().config().delivery_timeout + GRACE);
-            let closed = inner.clone();
-            let started_at = Instant::now();
-            let convert = move |py: Python<'_>, ()| {
-                closed.finish_callbacks(py, within.saturating_sub(started_at.elapsed()))?;
-                closed.report_failures(py).map(|()| py.None())
-            };
-            Ok(Call::raw(async move { inner.end(within).await }, convert).uncancellable())
+            self.inner()?.close_call(py, CloseCause::Call, convert::timeout(timeout)?)
         }
 
         /// List a topic's partitions.
@@ -483,7 +483,7 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __exit__(&self, py: Python<'_>, _exception: &Bound<'_, PyTuple>) -> PyResult<()> {
-            self.close(py, None).map(drop)
+            self.0.inner()?.close_call(py, CloseCause::of_block(_exception), None)?.wait(py).map(drop)
         }
 
         fn __repr__(&self) -> PyResult<String> {
@@ -659,7 +659,8 @@ faces! {
 
         #[pyo3(signature = (*_exception))]
         fn __aexit__(slf: &Bound<'_, Self>, _exception: &Bound<'_, PyTuple>) -> PyResult<Coroutine> {
-            AsyncProducer::close(slf, None)
+            let closing = slf.get().0.inner()?.close_call(slf.py(), CloseCause::of_block(_exception), None)?;
+            Ok(closing.later("AsyncProducer.close", slf))
         }
 
         fn __repr__(&self) -> PyResult<String> {

@@ -2,15 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use pyo3::prelude::*;
-use strandline_client::producer::failures::{OBSERVATION_WINDOW, UnreportedSendFailures};
+use strandline_client::producer::failures::OBSERVATION_WINDOW;
 use strandline_client::producer::{Producer as Sender, ProducerBacklog};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
+use strandline_python_runtime::call::Call;
 use strandline_python_runtime::closing::{CloseCause, LastCallback};
 use strandline_python_runtime::log::Level;
+use strandline_python_runtime::lost_records::{LostRecords, Reporting};
 use strandline_python_runtime::{Close, CloseFuture, log};
 use strandline_python_source::{self as source, ClusterSource};
 
@@ -94,9 +96,30 @@ impl ProducerState {
         let _turn = tokio::time::timeout(timeout, self.close_lock.lock()).await;
         let closing = self.backlog.close(close.remaining());
         close.wait(closing, || self.describe_pending()).await;
-        if !self.sender().failures().is_empty() {
-            FinalReport::schedule(self.reporter.clone());
+        if !self.reporter.is_empty() {
+            self.hand_over_failures();
         }
+    }
+
+    /// Ensures that a closed producer's failures are reported, even if no `close` call raises them.
+    fn hand_over_failures(&self) {
+        if !self.is_transactional() {
+            self.source.add_lost_records(self.reporter.clone());
+        }
+
+        // The application may still check the deliveries that it holds.
+        let reporter = self.reporter.clone();
+        if let Some(handle) = runtime::running() {
+            handle.spawn(async move {
+                tokio::time::sleep(OBSERVATION_WINDOW).await;
+                reporter.log_soon();
+            });
+        }
+    }
+
+    /// Returns whether every record belongs to a transaction, whose commit raises if the record has failed.
+    fn is_transactional(&self) -> bool {
+        self.sender().config().transactional.is_some()
     }
 
     fn describe_pending(&self) -> String {
@@ -129,9 +152,24 @@ impl ProducerState {
         log::now(py, Level::Warning, warning)
     }
 
-    /// Logs the unobserved send failures, and also raises them if the cluster has failed.
-    pub(crate) fn report_failures(&self, py: Python<'_>) -> PyResult<()> {
-        self.reporter.report(py)
+    /// Returns the call that closes the producer, and reports the failures that the application has not seen.
+    pub(crate) fn close_call(
+        self: &Arc<Self>,
+        py: Python<'_>,
+        cause: CloseCause,
+        timeout: Option<Duration>,
+    ) -> PyResult<Call> {
+        let reporting = if self.is_transactional() { Reporting::Log } else { Reporting::of_close(py, cause)? };
+        let timeout = timeout.unwrap_or(self.sender().config().delivery_timeout + GRACE);
+        let started_at = Instant::now();
+
+        let closing = self.clone();
+        let closed = self.clone();
+        let report = move |py: Python<'_>, ()| {
+            closed.finish_callbacks(py, timeout.saturating_sub(started_at.elapsed()))?;
+            closed.reporter.report(py, reporting).map(|_| py.None())
+        };
+        Ok(Call::raw(async move { closing.end(timeout).await }, report).uncancellable())
     }
 }
 
@@ -151,42 +189,9 @@ impl Close for ProducerState {
 
     fn set_cause(&self, cause: &str) {
         self.sender().set_close_cause(cause);
-        let reporter = self.reporter.clone();
-        self.source.add_unsent_check(Box::new(move || Python::attach(|py| reporter.report(py))));
     }
 
     fn close(self: Arc<Self>, within: Duration) -> CloseFuture {
-        Box::pin(async move {
-            self.end(within).await;
-            // Unless the interpreter is exiting, the application may still check the deliveries that it holds.
-            match runtime::running() {
-                Some(_) => self.reporter.log_soon(UnreportedSendFailures::take_abandoned),
-                None => self.reporter.log_soon(UnreportedSendFailures::take_all),
-            }
-        })
-    }
-}
-
-/// Logs the remaining failures of a closed producer after the observation window, or at exit if that comes first.
-struct FinalReport(Arc<SendFailureReporter>);
-
-impl FinalReport {
-    fn schedule(reporter: Arc<SendFailureReporter>) {
-        let Some(handle) = runtime::running() else { return };
-        let report = Arc::new(FinalReport(reporter));
-        let is_registered = runtime::close_at_exit(&report).is_ok();
-        handle.spawn(async move {
-            if is_registered {
-                tokio::time::sleep(OBSERVATION_WINDOW).await;
-            }
-            report.close(Duration::ZERO).await;
-        });
-    }
-}
-
-impl Close for FinalReport {
-    fn close(self: Arc<Self>, _within: Duration) -> CloseFuture {
-        self.0.log_soon(UnreportedSendFailures::take_all);
-        Box::pin(async {})
+        Box::pin(async move { self.end(within).await })
     }
 }

@@ -1,61 +1,54 @@
-//! Reports failed sends whose results the application has not checked.
-//!
-//! These failures are logged instead of raised, because applications may check deliveries after `flush` or `close`. If
-//! the whole cluster has failed, the next `flush` or `close` also raises, so that a script cannot lose records and
-//! still exit successfully.
+//! Raises the failed sends whose results the application has not checked.
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use pyo3::prelude::*;
 use strandline_client::producer::ProducerBacklog;
-use strandline_client::producer::failures::{TopicSendFailureSummary, UnreportedSendFailures};
 use strandline_python_runtime::errors;
 use strandline_python_runtime::log::{self, Level};
+use strandline_python_runtime::lost_records::{LostRecords, Reporting};
 use strandline_python_source::failure::FailureCheck;
-
-/// Removes the failures that are due to be reported.
-type FailureSelector = fn(&mut UnreportedSendFailures) -> Vec<TopicSendFailureSummary>;
 
 pub(crate) struct SendFailureReporter {
     backlog: Arc<ProducerBacklog>,
     cluster_failure: FailureCheck,
-    /// Error messages that the next `report` call raises.
-    unraised_errors: Mutex<Vec<String>>,
 }
 
 impl SendFailureReporter {
     pub(crate) fn new(backlog: Arc<ProducerBacklog>, cluster_failure: FailureCheck) -> Arc<SendFailureReporter> {
-        Arc::new(SendFailureReporter { backlog, cluster_failure, unraised_errors: Mutex::default() })
+        Arc::new(SendFailureReporter { backlog, cluster_failure })
     }
 
-    /// Logs the selected failures without waiting for the GIL.
-    pub(crate) fn log_soon(&self, select: FailureSelector) {
-        for message in self.take(select) {
-            log::soon(Level::Error, message);
+    /// Logs the failures that have not been logged, without waiting for the GIL. They can still be raised.
+    pub(crate) fn log_soon(&self) {
+        let unlogged = self.backlog.producer().failures().take_unlogged();
+        for summary in unlogged {
+            log::soon(Level::Error, summary.to_string());
         }
     }
+}
 
-    /// Logs all unreported failures, and raises any that were collected after the cluster failed.
-    pub(crate) fn report(&self, py: Python<'_>) -> PyResult<()> {
+impl LostRecords for SendFailureReporter {
+    fn is_empty(&self) -> bool {
+        self.backlog.producer().failures().is_empty()
+    }
+
+    fn report(&self, py: Python<'_>, reporting: Reporting) -> PyResult<bool> {
+        if reporting == Reporting::Log {
+            self.log_soon();
+        }
         log::all(py)?;
-        for message in self.take(UnreportedSendFailures::take_all) {
-            log::now(py, Level::Error, &message)?;
+
+        let summaries = self.backlog.producer().failures().take_all();
+        let Some(first) = summaries.first() else { return Ok(false) };
+        if reporting == Reporting::Log {
+            return Ok(true);
         }
 
-        let unraised = std::mem::take(&mut *self.unraised_errors.lock());
-        if unraised.is_empty() { Ok(()) } else { Err(errors::cluster_failed(unraised.join("; "))) }
-    }
-
-    fn take(&self, select: FailureSelector) -> Vec<String> {
-        // Lock `unraised_errors` first, so that a concurrent `report` sees each failure either there or in the
-        // producer's list.
-        let mut unraised = self.unraised_errors.lock();
-        let summaries = select(&mut self.backlog.producer().failures());
-        let messages: Vec<String> = summaries.iter().map(ToString::to_string).collect();
+        let message = summaries.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
         if self.cluster_failure.cause().is_some() {
-            unraised.extend(messages.iter().cloned());
+            return Err(errors::cluster_failed(message));
         }
-        messages
+        Err(errors::client_with_message(&first.error, message))
     }
 }

@@ -360,11 +360,7 @@ impl Table {
         }
 
         let report = sender.into_report();
-        let now = producer.network().connector().clock.monotonic();
-        let summary = match report.summary(topic.name.clone()) {
-            Some(summary) if producer.failures().allow_summary(now) => Some(summary),
-            _ => None,
-        };
+        let summary = report.summary(topic.name.clone());
         Ok((summary, report, oldest, warnings))
     }
 }
@@ -439,7 +435,7 @@ fn send_rows(
     Ok(raised_warning?)
 }
 
-/// The failure summary to log, the per-row results, the oldest row timestamp, and the warnings.
+/// The failure summary, the per-row results, the oldest row timestamp, and the warnings.
 type Sent = (Option<String>, BulkSendReport, Option<Timestamp>, Vec<String>);
 
 /// The reason why sending a table stopped early. It is converted to an exception only where the GIL is held.
@@ -619,16 +615,14 @@ pub(crate) fn _first_misfit(
     Ok(misfit.map(|row| (row.index, row.reason)))
 }
 
-/// Builds the `SentTable` result. Like `flush`, this also logs failed rows, because the application may ignore the
-/// result.
+/// Builds the `SentTable` result. If any row has failed, raises the first cause with the result attached.
 fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
     // This call only warns if the timestamps appear to be in the wrong unit.
     oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
     source::warn(py, &warnings)?;
-    if let Some(summary) = summary {
-        report.mark_observed();
-        log::now(py, log::Level::Error, &format!("send_table: {summary}"))?;
-    }
+    report.mark_observed();
+    let failure = report.first_cause().zip(summary);
+    let failure = failure.map(|(cause, summary)| errors::client_with_message(&cause.error, summary));
 
     let partitions = PyDict::new(py);
     for (partition, written) in &report.written {
@@ -638,7 +632,10 @@ fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult
 
     let rows: u64 = report.written.values().map(|written| written.count).sum();
     let failed = report.failed.into_iter().map(|failed| (failed.number, errors::client(failed.error).into_value(py)));
-    names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))
+    let result = names::types::SentTable.call(py, (rows, partitions, PyList::new(py, failed.collect::<Vec<_>>())?))?;
+    let Some(failure) = failure else { return Ok(result) };
+    failure.value(py).setattr("result", result)?;
+    Err(failure)
 }
 
 pub(crate) fn error(error: impl Into<ArrowProduceError>) -> PyErr {

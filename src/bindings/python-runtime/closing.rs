@@ -62,6 +62,15 @@ impl CloseCause {
     pub fn of_block(exception: &Bound<'_, PyTuple>) -> CloseCause {
         if exception.iter().all(|part| part.is_none()) { CloseCause::Block } else { CloseCause::Error }
     }
+
+    /// Returns whether an exception has caused the close. A successful `SystemExit` does not count.
+    pub fn is_failure(self, py: Python<'_>) -> PyResult<bool> {
+        match self {
+            CloseCause::Block => Ok(false),
+            CloseCause::Error => Ok(!names::closing::is_exiting_cleanly.call(py, ())?.is_truthy()?),
+            CloseCause::Call | CloseCause::Exit => names::closing::is_failing.call(py, ())?.is_truthy(),
+        }
+    }
 }
 
 /// The thread or asyncio task that received a client's most recent messages.

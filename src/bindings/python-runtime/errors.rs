@@ -66,7 +66,8 @@ pub fn client(error: ClientError) -> PyErr {
     client_with_message(&error, error.to_string())
 }
 
-fn client_with_message(error: &ClientError, message: String) -> PyErr {
+/// Converts a client error, with another message than its own.
+pub fn client_with_message(error: &ClientError, message: String) -> PyErr {
     match error {
         // This record failed only because another one did. Raise that cause, marked as collateral.
         ClientError::Collateral(cause) => Python::attach(|py| {
@@ -114,6 +115,11 @@ pub fn registry(error: RegistryError) -> PyErr {
         RegistryError::Unreachable(_) => coded(ErrorCode::NETWORK_EXCEPTION, message),
         RegistryError::Refused { .. } | RegistryError::Schema(_) => named(&names::errors::SchemaRegistryError, message),
     }
+}
+
+/// Creates the exception for a key or value that cannot be decoded.
+pub fn undecodable(message: String) -> PyErr {
+    named(&names::errors::DecodeError, message)
 }
 
 /// Converts a config error.

@@ -29,6 +29,7 @@ pub mod handlers;
 pub mod kinds;
 pub mod log;
 pub mod loops;
+pub mod lost_records;
 pub mod objects;
 pub mod paths;
 pub mod signals;
@@ -63,6 +64,7 @@ struct Process {
     handle: Handle,
     runtime: Mutex<Option<Runtime>>,
     open_resources: CloseRegistry,
+    lost_records: lost_records::LostRecordsRegistry,
     log: log::LogQueue,
     /// The singletons that [`local`] has created.
     singletons: Mutex<Vec<&'static (dyn Any + Send + Sync)>>,
@@ -103,9 +105,10 @@ pub fn _after_fork() {
     THREADS_WITHOUT_GIL.store(0, Ordering::Relaxed);
 }
 
-/// At the interpreter's exit: closes what is open, clients before brokers, and ends the runtime.
+/// At the interpreter's exit: closes what is open, clients before brokers, and ends the runtime. Returns whether
+/// records were lost, in which case the process must not exit with status 0.
 #[pyfunction]
-pub fn _at_exit(py: Python<'_>) {
+pub fn _at_exit(py: Python<'_>) -> bool {
     handlers::end_interrupted_waits(py);
     if let Some(process) = process()
         && !is_ending()
@@ -121,9 +124,9 @@ pub fn _at_exit(py: Python<'_>) {
     IS_EXIT_THREAD.set(true);
     let is_first = !ENDING.swap(true, Ordering::SeqCst);
     if !is_first {
-        return;
+        return false;
     }
-    let Some(process) = process() else { return };
+    let Some(process) = process() else { return false };
 
     py.detach(|| {
         process.handle.block_on(process.open_resources.close(EXIT_CLOSE));
@@ -146,6 +149,8 @@ pub fn _at_exit(py: Python<'_>) {
     }
     // If `logging` has already shut down, the warnings are dropped.
     let _ = log::all(py);
+    // This comes last, because the delivery callbacks in the hooks above may observe failures.
+    lost_records::fail_exit_if_any(py, &process.lost_records)
 }
 
 fn process() -> Option<&'static Process> {
@@ -171,6 +176,7 @@ fn start() -> PyResult<&'static Process> {
         handle,
         runtime: Mutex::new(Some(runtime)),
         open_resources: CloseRegistry::default(),
+        lost_records: lost_records::LostRecordsRegistry::default(),
         log: log::LogQueue::default(),
         singletons: Mutex::default(),
     }));

@@ -31,9 +31,6 @@ impl FailureCheck {
     }
 }
 
-/// A check that raises if a producer lost records because its cluster failed.
-pub type UnsentCheck = Box<dyn FnOnce() -> PyResult<()> + Send>;
-
 impl ClusterSource {
     /// Raises `ClusterFailedError` if the cluster has failed.
     pub fn check_failure(&self) -> PyResult<()> {
@@ -45,17 +42,6 @@ impl ClusterSource {
     /// Returns the cluster's failure state.
     pub fn failure(&self) -> &FailureCheck {
         &self.failure
-    }
-
-    /// Registers a producer's check, for [`ClusterSource::raise_unsent`] to run.
-    pub fn add_unsent_check(&self, check: UnsentCheck) {
-        self.unsent_checks.lock().push(check);
-    }
-
-    /// Raises `ClusterFailedError` if a producer has lost records and has not already raised an error for them.
-    pub fn raise_unsent(&self) -> PyResult<()> {
-        let unsent = std::mem::take(&mut *self.unsent_checks.lock());
-        unsent.into_iter().try_for_each(|check| check())
     }
 
     /// Marks the cluster as failed and closes all clients, which would otherwise wait for the brokers forever. Pending

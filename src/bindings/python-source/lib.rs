@@ -30,6 +30,7 @@ use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::closing::{CloseCause, LastCallback};
+use strandline_python_runtime::lost_records::{self, LostRecords, LostRecordsRegistry, Reporting};
 use strandline_python_runtime::tokens::PyTokenProvider;
 use strandline_python_runtime::{Close, CloseFuture, CloseRegistry, closing, convert, errors, kinds, log};
 use strandline_registry::client::RegistryClient;
@@ -40,7 +41,7 @@ use strandline_security::token::OAuthTokenSource;
 use strandline_tiered::RemoteSegmentStore;
 
 use crate::brokers::LocalBrokers;
-use crate::failure::{FailureCheck, UnsentCheck};
+use crate::failure::FailureCheck;
 use crate::sharing::DirectoryLease;
 pub use crate::sharing::SharedConnection;
 use crate::transport::SourceTransport;
@@ -75,7 +76,7 @@ pub struct ClusterSource {
     lease: Option<Arc<DirectoryLease>>,
     failure: FailureCheck,
     close_hooks: Mutex<Vec<CloseHook>>,
-    unsent_checks: Mutex<Vec<UnsentCheck>>,
+    lost_records: LostRecordsRegistry,
 }
 
 /// The last step of closing a client, which needs the GIL.
@@ -156,7 +157,7 @@ impl ClusterSource {
             lease,
             failure,
             close_hooks: Mutex::default(),
-            unsent_checks: Mutex::default(),
+            lost_records: LostRecordsRegistry::default(),
         });
 
         source.transport.source.get_or_init(|| Arc::downgrade(&source));
@@ -390,11 +391,18 @@ impl ClusterSource {
         self.close_hooks.lock().push(hook);
     }
 
-    /// Runs the hooks of the closed clients, and logs the pending lines.
-    pub fn end_close(&self, py: Python<'_>) -> PyResult<()> {
+    /// Registers a closed producer's failures, for [`ClusterSource::end_close`] or the exit hook to report.
+    pub fn add_lost_records(&self, lost: Arc<dyn LostRecords>) {
+        self.lost_records.add(lost.clone());
+        lost_records::check_at_exit(lost);
+    }
+
+    /// Runs the hooks of the closed clients, logs the pending lines, and reports the records that producers have lost.
+    pub fn end_close(&self, py: Python<'_>, reporting: Reporting) -> PyResult<()> {
         let hooks = std::mem::take(&mut *self.close_hooks.lock());
         hooks.into_iter().try_for_each(|hook| hook(py))?;
-        log::all(py)
+        log::all(py)?;
+        self.lost_records.report(py, reporting).map(drop)
     }
 }
 

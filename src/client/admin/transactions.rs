@@ -250,7 +250,10 @@ impl Admin {
     }
 
     /// Returns the open transactions in `topics`, or in all topics if it is empty.
-    pub(crate) async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
+    ///
+    /// # Errors
+    /// Fails if a topic is unknown, or if a request to any leader fails.
+    pub async fn open_transactions(&self, topics: &[String]) -> Result<Vec<HangingTransaction>> {
         let names: Vec<Arc<str>> = topics.iter().map(|name| Arc::from(name.as_str())).collect();
         let wanted = || if names.is_empty() { MetadataRequestScope::All } else { MetadataRequestScope::Topics(&names) };
         let view = offsets::retrying(&self.network, self.timeout, || self.network.refresh(wanted())).await?;

@@ -14,6 +14,7 @@
 
 pub mod consumer;
 pub mod metrics;
+mod open_transactions;
 pub mod producer;
 pub mod queue;
 

@@ -388,7 +388,11 @@ impl ConsumerConfig {
     pub fn new(values: &ConfigValues) -> Result<ConsumerConfig> {
         debug_assert_eq!(values.owner().scope, ConfigScope::Consumer);
         let reset = values.get(consumer::AUTO_OFFSET_RESET);
+        let offset_reset_is_default = !values.is_set(consumer::AUTO_OFFSET_RESET);
+        let group_id = values.get(consumer::GROUP_ID).filter(|group| !group.is_empty());
         let offset_reset = match reset.as_str() {
+            // A group that started at the end would skip the records of every partition that it has no offset for.
+            _ if offset_reset_is_default && group_id.is_some() => OffsetResetStrategy::Earliest,
             "latest" => OffsetResetStrategy::Latest,
             "earliest" => OffsetResetStrategy::Earliest,
             "none" => OffsetResetStrategy::None,
@@ -404,7 +408,7 @@ impl ConsumerConfig {
 
         let auto_commit_interval_ms = values.get(consumer::AUTO_COMMIT_INTERVAL_MS);
         Ok(ConsumerConfig {
-            group_id: values.get(consumer::GROUP_ID).filter(|group| !group.is_empty()),
+            group_id,
             group_instance_id: values.get(consumer::GROUP_INSTANCE_ID),
             assignors: values
                 .get(consumer::PARTITION_ASSIGNMENT_STRATEGY)
@@ -414,7 +418,7 @@ impl ConsumerConfig {
             uses_consumer_protocol: values.get(consumer::GROUP_PROTOCOL).eq_ignore_ascii_case("consumer"),
             remote_assignor: values.get(consumer::GROUP_REMOTE_ASSIGNOR),
             offset_reset,
-            offset_reset_is_default: !values.is_set(consumer::AUTO_OFFSET_RESET),
+            offset_reset_is_default,
             auto_commit: values.get(consumer::ENABLE_AUTO_COMMIT).then(|| ms(auto_commit_interval_ms)),
             session_timeout: ms(values.get(consumer::SESSION_TIMEOUT_MS)),
             heartbeat_interval: ms(values.get(consumer::HEARTBEAT_INTERVAL_MS)),

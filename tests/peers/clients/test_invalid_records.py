@@ -8,6 +8,7 @@ import pytest
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
+from support.sending import try_send_table
 
 COUNT = 1500
 # Covers the first record, adjacent records, a run longer than one batch, and the last record.
@@ -41,6 +42,8 @@ def test_valid_records_are_written_once_and_in_order(bootstrap: str) -> Transcri
                     key = None if number in KEYLESS else str(number)
                     timestamp = now - 86_400_000 if number in TOO_OLD else now
                     deliveries.append(producer.send(topic, str(number), key=key, timestamp=timestamp))
+                with pytest.raises(sl.KafkaError, match="not written"):
+                    producer.flush()
             acknowledged = []
             for number, delivery in enumerate(deliveries):
                 if number in KEYLESS or number in TOO_OLD:
@@ -61,14 +64,14 @@ def test_a_table_loses_one_row_and_a_transaction_reports_the_cause(bootstrap: st
         topic = client.create_topic("invalid-records-table", 1, cleanup_policy="compact")
         assert stored(client, topic) == []
         with client.producer(batch_size=1000) as producer:
-            sent = producer.send_table(topic, table, key="key", value="value")
+            sent = try_send_table(producer, topic, table, key="key", value="value")
         assert [number for _, number in stored(client, topic)] == [*range(300), *range(301, COUNT)]
         with (
             client.producer(batch_size=1000, transactional_id=topic.name) as producer,
             pytest.raises(sl.errors.TransactionAbortableError, match="without key"),
             producer.transaction(),
         ):
-            failed = producer.send_table(topic, table, key="key", value="value").failed
+            failed = try_send_table(producer, topic, table, key="key", value="value").failed
     assert all("without key" in str(error) for _, error in failed)
     return {
         "failed rows": [row for row, _ in sent.failed],

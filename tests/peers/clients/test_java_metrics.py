@@ -99,8 +99,10 @@ def produce(cluster: sl.Cluster, readings: Readings) -> None:
         producer.flush()
         readings.take("sent", producer)
 
-        for topic in ("retried", "rejected"):
-            send(producer, topic, 500)
+        send(producer, "retried", 500)
+        producer.flush()
+        send(producer, "rejected", 500)
+        with pytest.raises(sl.KafkaError):
             producer.flush()
         readings.take("failed", producer)
 
@@ -110,7 +112,8 @@ def produce_without_response(cluster: sl.Cluster, readings: Readings) -> None:
     send(producer, "held", 500)
     until("it is sent", lambda: producer.metrics()["record-send-total"] and producer.metrics()["requests-in-flight"])
     readings.take("held", producer)
-    producer.close(timeout=0)
+    with pytest.raises(sl.errors.ClosedError):
+        producer.close(timeout=0)
 
 
 def consume(cluster: sl.Cluster, readings: Readings) -> None:

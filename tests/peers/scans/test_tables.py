@@ -4,6 +4,7 @@ import pyarrow as pa
 
 import strandline as sl
 from support.compare import Transcript, side_by_side
+from support.sending import try_send_table
 from support.topics import create
 
 FIRST = 1_600_000_000_000
@@ -53,5 +54,5 @@ def test_rows_that_a_broker_refuses_are_reported(bootstrap: str) -> Transcript:
     table = pa.table({"v": [b"x" * (5000 if n % 10 == 3 else 10) for n in range(100)]})
     client = sl.connect(bootstrap)
     with client.producer() as producer:
-        sent = producer.send_table("narrow", table, value="v")
+        sent = try_send_table(producer, "narrow", table, value="v")
     return [sent.rows, [[row, error.name] for row, error in sent.failed], list(sent.partitions[0])]

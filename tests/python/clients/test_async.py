@@ -232,7 +232,8 @@ def test_flush_raises_on_timeout(topic: sl.Topic, run: Run[Any]) -> None:
             sent = producer.send(topic.name, b"v")
             with pytest.raises(TimeoutError, match="were not sent yet"):
                 await producer.flush(timeout=0.01)
-            await producer.close(timeout=0)
+            with pytest.raises(sl.errors.ClosedError, match="1 record was not written"):
+                await producer.close(timeout=0)
             with pytest.raises(sl.KafkaError):
                 await sent
 

@@ -4,6 +4,7 @@ import subprocess
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import nullcontext
 
 import pytest
 
@@ -54,17 +55,15 @@ def test_callback_of_a_done_delivery_runs_immediately(cluster: sl.Cluster, topic
 
 
 @pytest.mark.parametrize("is_checked", [True, False])
-def test_failure_is_logged_unless_a_callback_checks_it(
-    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture, is_checked: bool
-) -> None:
+def test_failure_is_raised_unless_a_callback_checks_it(cluster: sl.Cluster, topic: sl.Topic, is_checked: bool) -> None:
     cluster.brokers[0].fail_requests("Produce", "MESSAGE_TOO_LARGE", times=1, topic=topic)
     seen = []
-    with cluster.producer(**LINGER) as producer:
+    outcome = nullcontext() if is_checked else pytest.raises(sl.errors.MessageTooLargeError)
+    with outcome, cluster.producer(**LINGER) as producer:
         delivery = producer.send(topic, "tea")
         delivery.add_done_callback(lambda done: seen.append(done.exception() if is_checked else done))
 
     assert isinstance(seen[0], sl.errors.MessageTooLargeError if is_checked else sl.Delivery)
-    assert (topic.name in caplog.text) != is_checked
 
 
 def test_slow_callback_blocks_only_its_producers_flush(cluster: sl.Cluster, topic: sl.Topic) -> None:

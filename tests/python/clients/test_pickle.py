@@ -57,7 +57,6 @@ def test_only_completed_deliveries_can_be_pickled(cluster: sl.Cluster, topic: sl
     assert trip(refused).result() == refused.result()
     with cluster.producer() as producer:
         refused = producer.send(small.name, b"x" * 1000)
-        producer.flush()
         with pytest.raises(sl.errors.MessageTooLargeError) as before:
             refused.result()
         with pytest.raises(sl.errors.MessageTooLargeError) as after:

@@ -120,8 +120,10 @@ cluster.brokers[0].kill()
 sent = producer.send("orders", "second")
 {ENDS_WITHOUT_A_BROKER[end]}
 """
-    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True)
+    ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=False)
     assert ended.stderr.count("not written") == 1
+    # Another thread's `close` may be the one that raises.
+    assert ended.returncode == 1 or end == "closed twice"
 
 
 def test_dropped_consumer_does_not_commit_its_last_message(

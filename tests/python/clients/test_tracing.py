@@ -22,6 +22,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 import strandline as sl
 from strandline.opentelemetry import StrandlineInstrumentor, process_span
+from support.sending import try_send_table
 
 
 class Traces:
@@ -410,8 +411,8 @@ def test_awaited_send_reports_its_error(
 
 
 @pytest.mark.parametrize("is_async", [False, True])
-def test_unchecked_send_reports_its_error_and_is_still_logged(
-    traces: Traces, cluster: sl.Cluster, small_topic: sl.Topic, is_async: bool, caplog: pytest.LogCaptureFixture
+def test_unchecked_send_reports_its_error_and_is_still_raised(
+    traces: Traces, cluster: sl.Cluster, small_topic: sl.Topic, is_async: bool
 ) -> None:
     async def send() -> None:
         async with cluster.async_producer() as async_producer:
@@ -419,14 +420,13 @@ def test_unchecked_send_reports_its_error_and_is_still_logged(
             async_producer.send(small_topic, bytes(2000)).add_done_callback(lambda _: is_done.set())
             await is_done.wait()
 
-    if is_async:
-        asyncio.run(send())
-    else:
+    def send_blocking() -> None:
         with cluster.producer() as producer:
             producer.send(small_topic, bytes(2000))
 
+    with pytest.raises(sl.errors.MessageTooLargeError):
+        asyncio.run(send()) if is_async else send_blocking()
     assert errors_of(traces, "send") == ["MessageTooLargeError"]
-    assert any(small_topic.name in record.getMessage() for record in caplog.records if record.levelname == "ERROR")
 
 
 def test_cancelled_send_is_not_reported_as_successful(traces: Traces, cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -441,7 +441,7 @@ def test_cancelled_send_is_not_reported_as_successful(traces: Traces, cluster: s
 
 def test_table_with_a_failed_row_reports_its_error(traces: Traces, cluster: sl.Cluster, small_topic: sl.Topic) -> None:
     with cluster.producer() as producer:
-        assert producer.send_table(small_topic, [{"text": "x" * 2000}]).failed
+        assert try_send_table(producer, small_topic, [{"text": "x" * 2000}]).failed
     assert errors_of(traces, "send") == ["MessageTooLargeError"]
 
 

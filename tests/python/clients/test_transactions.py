@@ -13,6 +13,7 @@ import pytest
 
 import strandline as sl
 from strandline import errors
+from support.sending import try_send_table
 
 COMMITTED: dict[str, Any] = {"auto_offset_reset": "earliest", "isolation_level": "read_committed", "stop_at_end": True}
 
@@ -113,7 +114,7 @@ def test_send_table_is_atomic_within_transaction(cluster: sl.Cluster) -> None:
             assert producer.send_table("tables", table, value="value").rows == 1000
         bad = pa.table({"value": ["small", "x" * 2000]})
         with pytest.raises(errors.TransactionAbortableError, match="nothing is committed"), producer.transaction():
-            assert producer.send_table("tables", bad, value="value").failed
+            assert try_send_table(producer, "tables", bad, value="value").failed
         with producer.transaction():
             producer.send("tables", "the next one")
     assert cluster.topic("tables").scan().count() == 1001
@@ -124,7 +125,9 @@ def test_only_the_bad_row_has_a_non_collateral_error(cluster: sl.Cluster, bad: d
     good = {"value": "small", "partition": 0}
     with cluster.producer(transactional_id="blame", max_request_size=1000) as producer:
         with pytest.raises(errors.TransactionAbortableError), producer.transaction():
-            failed = producer.send_table("blame", [good, good | bad, good], value="value", partition="partition").failed
+            failed = try_send_table(
+                producer, "blame", [good, good | bad, good], value="value", partition="partition"
+            ).failed
         assert [row for row, error in failed if not error.collateral] == [1]
         assert type(failed[-1][1]) is type(dict(failed)[1])
 

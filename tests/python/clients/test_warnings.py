@@ -201,21 +201,6 @@ def small(new_topic: Callable[..., sl.Topic]) -> sl.Topic:
     return new_topic(max_message_bytes=100)
 
 
-def test_unchecked_failed_deliveries_are_reported(cluster: sl.Cluster, small: sl.Topic, log: Log) -> None:
-    with cluster.producer(linger_ms=1000) as producer:
-        for _ in range(3):
-            producer.send(small.name, b"x" * 1000)
-        producer.flush()
-        assert re.search("3 records were not written; the first: .*MESSAGE_TOO_LARGE", log.wait_for(small.name))
-        delivery = producer.send(small.name, b"x" * 1000)
-        with pytest.raises(sl.errors.MessageTooLargeError):
-            delivery.result()
-    assert sum(small.name in line for line in log.lines) == 1, "an error that somebody has seen is not logged"
-    with cluster.producer() as producer:
-        producer.send(small.name, b"x" * 1000)
-    assert sum(small.name in line for line in log.lines) == 2, "leaving the block reports as flush does"
-
-
 def test_a_running_producer_logs_the_failures_that_were_not_observed(
     cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], log: Log, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -226,6 +211,8 @@ def test_a_running_producer_logs_the_failures_that_were_not_observed(
             deliveries[0].result()
         repr(deliveries[1])
         assert re.search(f"{topic.name}.*4 records were not written.*without key", log.wait_for(topic.name))
+        with pytest.raises(sl.errors.InvalidRecordError):
+            producer.flush()
     until("the line is captured", lambda: topic.name in caplog.text)
     assert [record.levelname for record in caplog.records if topic.name in record.getMessage()] == ["ERROR"]
 
@@ -239,7 +226,8 @@ def test_a_failure_is_logged_after_a_cancelled_await(cluster: sl.Cluster, small:
             task.cancel()
             await asyncio.to_thread(log.wait_for, "1 record was not written.*MESSAGE_TOO_LARGE")
 
-    asyncio.run(main())
+    with pytest.raises(sl.errors.MessageTooLargeError):
+        asyncio.run(main())
 
 
 @pytest.mark.parametrize("size", [1000, 2_000_000], ids=["by the broker", "by the client"])
@@ -254,30 +242,24 @@ def test_send_table_logs_rejected_rows_while_it_runs(cluster: sl.Cluster, small:
             assert task.cancel()
             await asyncio.to_thread(log.wait_for, f"{small.name} stopped after 1 row: 0 acknowledged, 1 failed")
 
-    asyncio.run(main())
+    with pytest.raises(sl.errors.MessageTooLargeError):
+        asyncio.run(main())
 
 
-def test_send_table_logs_each_reason_and_is_rate_limited(
-    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], log: Log
-) -> None:
+def test_send_table_names_each_reason(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic = new_topic(cleanup_policy="compact", max_message_bytes=200)
     table = pa.table({"key": [None, "a"], "value": ["", "x" * 1000]})
-    with cluster.producer() as producer:
-        for _ in range(8):
-            producer.send_table(topic, table, key="key", value="value")
-    summaries = [line for line in log.lines if line.startswith("send_table")]
-    assert len(summaries) == 5
-    assert re.search("2 records .*without key.*row 0.*1 of them.*MESSAGE_TOO_LARGE.*row 1", summaries[0])
-    log.wait_for("^topic .*MESSAGE_TOO_LARGE")
+    reasons = "2 records .*without key.*row 0.*1 of them.*MESSAGE_TOO_LARGE.*row 1"
+    with cluster.producer() as producer, pytest.raises(sl.errors.InvalidRecordError, match=reasons):
+        producer.send_table(topic, table, key="key", value="value")
 
 
-def test_closing_client_logs_failed_delivery_that_is_still_referenced(
-    cluster: sl.Cluster, small: sl.Topic, log: Log
-) -> None:
-    with sl.connect(cluster.bootstrap_servers) as client:
-        producer = client.producer()
-        delivery = producer.send(small.name, b"x" * 1000)
-    log.wait_for("1 record was not written")
+def test_closing_client_raises_failed_delivery_that_is_still_referenced(cluster: sl.Cluster, small: sl.Topic) -> None:
+    client = sl.connect(cluster.bootstrap_servers)
+    producer = client.producer()
+    delivery = producer.send(small.name, b"x" * 1000)
+    with pytest.raises(sl.errors.MessageTooLargeError, match="1 record was not written"):
+        client.close()
     assert delivery.done()
 
 

@@ -1,6 +1,7 @@
 """The recipes of the event-driven guides keep their promises, using the pages' own code."""
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from support.manual import DOCS, blocks
 from support.nodes import Nodes, Ours
 from support.recipe_oracles import check_appends, check_timers, three_brokers
 from support.soak import TIMES
+from support.waiting import until
 
 ROUNDS = [pytest.param(1, id="short"), pytest.param(4 * TIMES, id="long", marks=pytest.mark.long)]
 
@@ -52,8 +54,20 @@ def test_retry_is_delivered_after_an_hour_until_no_attempt_is_left() -> None:
 
         guide.retry_later(second, producer, cluster.clock.timestamp)
         _, third = retries_after("1h")
-        with pytest.raises(ValueError, match="no attempts left"):
+        with pytest.raises(guide.NoAttemptsLeft):
             guide.retry_later(third, producer, cluster.clock.timestamp)
+
+
+def test_timer_service_exits_if_its_view_fails() -> None:
+    guide = recipes.load("delayed-messages")
+    with ThreadPoolExecutor(1) as thread, sl.Cluster() as cluster, cluster.producer() as producer:
+        reminders = cluster.create_topic("reminders")
+        service = thread.submit(guide.run_timers, cluster)
+        guide.schedule(producer, guide.Timer("first", 0, "reminders", "7", "remind"))
+        until("the first timer has fired", lambda: reminders.record_count)
+
+        guide.schedule(producer, guide.Timer("malformed", 0.25, "reminders", "8", "remind"))
+        assert isinstance(service.exception(timeout=60), sl.JobError)
 
 
 def test_each_recipe_has_at_most_30_lines() -> None:

@@ -80,7 +80,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     names += r"|explore\.\w+\.(Expectation|Kind|Verdict)|scan\._(ray|spark)_source.*"
     names += r"|scan\._conversions\.(DTypeLike|NDArray)"
     names += r"|typing\.(Format|FrameKind|ValueFormat|KeyReading|ValueReading)"
-    names += r"|queue\._loops\._instructions|scan\._dask_frame\._is_unparsable|pipeline\._sql\.parsed"
+    names += r"|scan\._dask_frame\._is_unparsable|pipeline\._sql\.parsed"
     names += r"|explore\._clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status"
     names += r"|_jobs\.monitoring\.Handler@\d+|export\._target\.Startup|view\._functions\._catalog"
     # psycopg's own overloads.

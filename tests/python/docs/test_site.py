@@ -68,7 +68,7 @@ def test_documented_defaults_match_signatures(pages: dict[str, str]) -> None:
             checked[owner, name] = shown
     assert checked["strandline.Cluster.queue", "acknowledgement"] == "'implicit'"
     assert checked["strandline.Cluster.async_queue", "group_id"] is None
-    assert 'Defaults to "latest".' in words(pages["cluster"])
+    assert "Defaults to 65536." in words(pages["topic"])
 
 
 def test_each_page_begins_with_an_example(pages: dict[str, str]) -> None:

@@ -16,8 +16,8 @@ def send(cluster: sl.Cluster | sl.Client, topic: str, values: Iterable[object], 
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[tuple[int, bytes | None]]:
-    """Return the offset and value of every record visible to a default consumer, including aborted records."""
-    with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+    """Return the offset and value of every record in the log, including aborted records."""
+    with cluster.consumer(topic, start="earliest", stop_at_end=True, isolation_level="read_uncommitted") as consumer:
         return [(message.offset, message.value) for message in consumer]
 
 

@@ -74,16 +74,16 @@ def test_map_like_objects_do_not_inflate_table_size(topic: sl.Topic, producer: s
 
 
 @pytest.mark.parametrize("holder", [list, pd.DataFrame, pl.DataFrame])
-def test_send_table_writes_or_logs_every_row(
-    topic: sl.Topic, producer: sl.Producer, caplog: pytest.LogCaptureFixture, holder: Any
-) -> None:
+def test_send_table_writes_or_reports_every_row(topic: sl.Topic, producer: sl.Producer, holder: Any) -> None:
     rows = [{"v": "x" * (2_000_000 if row == 3 else row), "p": 7 if row % 4 == 1 else 0} for row in range(10)]
-    sent = producer.send_table(topic.name, holder(rows), partition="p")
+    with pytest.raises(sl.KafkaError) as raised:
+        producer.send_table(topic.name, holder(rows), partition="p")
+    sent = raised.value.result
+    assert sent is not None
     producer.flush()
     written = topic.to_pyarrow(value_format="json")["v"].to_pylist()
     assert written == [row["v"] for at, row in enumerate(rows) if at not in dict(sent.failed)]
-    [logged] = [record.getMessage() for record in caplog.records if record.levelname == "ERROR"]
-    assert f"{len(rows) - len(written)} records were not written" in logged
+    assert f"{len(rows) - len(written)} records were not written" in str(raised.value)
 
 
 @pytest.mark.parametrize("unit", ["us", "ns"])

@@ -20,6 +20,7 @@ import pytest
 
 import strandline as sl
 from strandline.types import SentPartition, SentTable
+from support.sending import try_send_table
 
 T0 = 1_357_000_000_000
 FLIGHTS = {
@@ -365,7 +366,7 @@ def test_each_failed_row_is_reported_and_affects_no_other(
         }
     )
     with cluster.producer(max_request_size=8000) as producer:
-        sent = producer.send_table(topic.name, table, value="v", partition="p", timestamp="at", headers="h")
+        sent = try_send_table(producer, topic.name, table, value="v", partition="p", timestamp="at", headers="h")
     assert sent.rows == 2
     assert sent.partitions == {0: SentPartition(1, 0, 0), 1: SentPartition(1, 0, 0)}
     result = dict(sent.failed)

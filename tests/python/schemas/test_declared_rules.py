@@ -15,6 +15,7 @@ import pytest
 import strandline as sl
 from strandline._sending import frames
 from support.schemas import Subject, record
+from support.sending import try_send_table
 
 FORMATS: list[Any] = ["json", "json-schema", "avro", "protobuf"]
 New = Callable[[], Subject]
@@ -63,7 +64,7 @@ def test_enums_and_literals_reject_other_values(topic: Subject, form: Any) -> No
         'is "high": it must be one of "low"': {"stock": {"small": "high"}},
     }
     rows = [drink, drink | {"state": "paid"}, *(drink | change for change in wrong.values())]
-    sent = topic.producer.send_table(topic.topic, rows, schema=Drink, value_format=form)
+    sent = try_send_table(topic.producer, topic.topic, rows, schema=Drink, value_format=form)
     for problem, (_, error) in zip(wrong, sent.failed, strict=True):
         assert re.search(problem, str(error))
     written = [(row["cup"], row["state"], row["shots"]) for row in topic.rows("auto", schema=Drink)]
@@ -75,7 +76,7 @@ def test_a_literal_restricts_only_its_own_branch_of_a_union(topic: Subject, form
     hints: list[Any] = [("limit", Literal["none"] | int | None), ("note", Literal["none"] | str)]
     rows = [{"limit": limit, "note": "any"} for limit in ("none", 7, None, "some")]
     schema = dataclasses.make_dataclass("Limit", hints)
-    sent = topic.producer.send_table(topic.topic, rows, schema=schema, value_format=form)
+    sent = try_send_table(topic.producer, topic.topic, rows, schema=schema, value_format=form)
     assert (sent.rows, [row for row, _ in sent.failed]) == (3, [3])
 
 
@@ -110,7 +111,7 @@ def test_error_for_row_rejected_by_inference_suggests_a_schema(topic: Subject, f
     }
     topic.register(*texts[form])
     topic.ask("PUT", f"/config/{topic.name}", compatibility="FULL")
-    [(_, error)] = topic.producer.send_table(topic.topic, [{"n": 1}, {"n": 2**40}], value_format=form).failed
+    [(_, error)] = try_send_table(topic.producer, topic.topic, [{"n": 1}, {"n": 2**40}], value_format=form).failed
     assert pasted(error) == pa.schema({"n": pa.int64()})
 
 
@@ -138,7 +139,7 @@ def test_hint_for_null_value_does_not_guess_its_type(topic: Subject, form: Any) 
     required = pa.schema([pa.field("price", pa.float64(), nullable=False)])
     topic.producer.send_table(topic.topic, [{"price": 1.5}], value_format=form, schema=required)
     rows = [{"price": None}]
-    [(_, error)] = topic.producer.send_table(topic.topic, rows, value_format=form).failed
+    [(_, error)] = try_send_table(topic.producer, topic.topic, rows, value_format=form).failed
     assert str(error).endswith("declare it as nullable, with the type that it has in the topic's schema")
     nullable = pa.schema({"price": pa.float64()})
     assert topic.producer.send_table(topic.topic, rows, value_format=form, schema=nullable).rows == 1
@@ -147,7 +148,7 @@ def test_hint_for_null_value_does_not_guess_its_type(topic: Subject, form: Any) 
 def test_casts_suggested_for_nanosecond_times_work(new: New) -> None:
     times = pa.array([1001], pa.time64("ns"))
     avro = new()
-    [(_, error)] = avro.producer.send_table(avro.topic, pa.table({"at": times}), value_format="avro").failed
+    [(_, error)] = try_send_table(avro.producer, avro.topic, pa.table({"at": times}), value_format="avro").failed
     assert str(error).endswith('round the times in column "at" to microseconds first')
     rounded = pa.table({"at": times.cast(pa.time64("us"), safe=False)})
     assert avro.producer.send_table(avro.topic, rounded, value_format="avro").rows == 1

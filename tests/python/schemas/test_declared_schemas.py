@@ -24,6 +24,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 
 import strandline as sl
 from support.schemas import Subject, avro, logical, record
+from support.sending import try_send_table
 from support.soak import sample
 
 FORMATS: list[Any] = ["json", "json-schema", "avro", "protobuf"]
@@ -97,7 +98,7 @@ def test_an_error_names_the_row_the_field_the_value_and_the_type(topic: Subject,
     rows = [{"item": "tea", "count": 5}, {"item": "tea", "count": 7.5}]
     tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
     for table in tables:
-        sent = topic.producer.send_table(topic.topic, table, **options)
+        sent = try_send_table(topic.producer, topic.topic, table, **options)
         [(row, error)] = sent.failed
         assert (sent.rows, row) == (1, 1)
         assert re.search(f"row 1: {expected}", str(error))
@@ -467,7 +468,7 @@ def test_epoch_millis_in_micros_state_column_warn() -> None:
 def test_object_columns_are_converted_value_by_value(topic: Subject, form: Any) -> None:
     schema = pa.schema({"n": pa.float64(), "raw": pa.binary(), "tags": pa.list_(pa.struct({"a": pa.int32()}))})
     frame = pd.DataFrame({"n": [1, Decimal("2.5"), "x"], "raw": [b"\xff", None, None], "tags": [[{"a": 1}], [{}], []]})
-    [(row, error)] = topic.producer.send_table(topic.topic, frame, schema=schema, value_format=form).failed
+    [(row, error)] = try_send_table(topic.producer, topic.topic, frame, schema=schema, value_format=form).failed
     assert (row, 'field n is "x"' in str(error)) == (2, True)
     assert topic.producer.send_table(topic.topic, [], schema=schema, value_format=form, key="n").rows == 0
     expected = [{"n": 1.0, "raw": b"\xff", "tags": [{"a": 1}]}, {"n": 2.5, "raw": None, "tags": [{"a": None}]}]

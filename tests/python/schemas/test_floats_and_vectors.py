@@ -7,6 +7,7 @@ import pyarrow as pa
 import pytest
 
 from support.schemas import Subject, record
+from support.sending import try_send_table
 
 SCORE = 0.7310585786300049
 FLOAT_SCHEMAS = {
@@ -46,6 +47,6 @@ def test_vector_must_have_its_declared_length(topic: Subject, form: Any, item: p
             topic.producer.send(topic.topic, {"vector": short}, **options)
     rows = [{"vector": vector}, {"vector": [*vector, 4.0]}, {"vector": None}]
     for table in (rows, pa.Table.from_pylist(rows)):
-        assert [row for row, _ in topic.producer.send_table(topic.topic, table, **options).failed] == [1]
+        assert [row for row, _ in try_send_table(topic.producer, topic.topic, table, **options).failed] == [1]
 
     assert topic.rows("auto", schema=schema) == [{"vector": vector}, {"vector": None}] * 2

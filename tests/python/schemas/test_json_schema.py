@@ -11,6 +11,7 @@ import pytest
 
 import strandline as sl
 from support.schemas import Subject
+from support.sending import try_send_table
 
 
 def with_x(x: Any, **keywords: Any) -> dict[str, Any]:
@@ -20,7 +21,7 @@ def with_x(x: Any, **keywords: Any) -> dict[str, Any]:
 
 def send(topic: Subject, form: str, *rows: dict[str, Any]) -> list[str]:
     """Send rows, and return the errors of those that failed."""
-    sent = topic.producer.send_table(topic.topic, pa.Table.from_pylist(list(rows)), value_format=form)
+    sent = try_send_table(topic.producer, topic.topic, pa.Table.from_pylist(list(rows)), value_format=form)
     return [str(error) for _, error in sent.failed]
 
 
@@ -126,6 +127,6 @@ def test_nested_one_of_is_validated_without_exponential_blowup(topic: Subject) -
 def test_maps_and_dates_round_trip_and_infinity_fails_its_row(topic: Subject) -> None:
     maps = pa.array([[("a", 1), ("b", 2)]] * 2, pa.map_(pa.string(), pa.int32()))
     table = pa.table({"map": maps, "day": pa.array([0, 0], pa.date64()), "x": [[0.5], [float("inf")]]})
-    [(_, error)] = topic.producer.send_table(topic.topic, table, value_format="json-schema").failed
+    [(_, error)] = try_send_table(topic.producer, topic.topic, table, value_format="json-schema").failed
     assert "infinite" in str(error)
     assert topic.rows() == [{"map": [("a", 1), ("b", 2)], "day": date(1970, 1, 1), "x": [0.5]}]

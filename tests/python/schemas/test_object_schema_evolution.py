@@ -21,6 +21,7 @@ import pytest
 
 from support.random_json import plain
 from support.schemas import Subject
+from support.sending import try_send_table
 
 ID, DAY = uuid.UUID(int=255), dt.date(2025, 1, 1)
 both_formats = pytest.mark.parametrize("form", ["avro", "protobuf"])
@@ -110,7 +111,7 @@ def test_dicts_with_a_lone_surrogate_are_sent_as_json(topic: Subject, form: str)
 
 def test_a_declared_property_is_not_widened(topic: Subject) -> None:
     send(topic, "json-schema", pl.Series([{"price": 5}]))
-    report = topic.producer.send_table(topic.topic, [{"x": {"price": 5.5}}], value_format="json-schema")
+    report = try_send_table(topic.producer, topic.topic, [{"x": {"price": 5.5}}], value_format="json-schema")
     assert (len(report.failed), topic.latest()["version"]) == (1, 1)
 
 
@@ -149,7 +150,7 @@ def test_nan_in_non_nullable_field_stays_nan_or_fails_the_row(topic: Subject) ->
     cells = [1.0, math.nan]
     assert repr(send(topic, "protobuf", [cells], [np.array(cells)])) == repr([cells] * 2)
     frame = pd.DataFrame({"x": [np.array(cells)] * 2, "y": [[1], [1, math.nan]]})
-    assert [row for row, _ in topic.producer.send_table(topic.topic, frame, value_format="protobuf").failed] == [1]
+    assert [row for row, _ in try_send_table(topic.producer, topic.topic, frame, value_format="protobuf").failed] == [1]
 
 
 @both_formats

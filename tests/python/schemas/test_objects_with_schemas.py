@@ -27,6 +27,7 @@ import strandline as sl
 from strandline._sending.objects import Typed
 from support.random_json import plain
 from support.schemas import Subject, avro, logical, record, seeds
+from support.sending import try_send_table
 
 EVENTS = [record("Placed", item="long", note=("string", "none")), record("Cancelled", reason="string")]
 #: Maps each field to its Avro type and to values that fastavro accepts for it.
@@ -189,7 +190,7 @@ def test_decimal_is_accepted_by_numeric_field_only_if_lossless(topic: Subject, f
     assert topic.rows()[1:] == [{"n": 10, "x": 11.0, "ns": [10], "further": "a"}] * 3
     cells = [(0, "0"), (2**63, "1"), (-100, "-9.99"), (1, "0.12345678901234567891"), (1, 2**53 + 1)]
     rows = [{"n": Decimal(n), "x": Decimal(x)} for n, x in cells]
-    assert [row for row, _ in topic.producer.send_table(topic.topic, rows, value_format=form).failed] == [1, 3, 4]
+    assert [row for row, _ in try_send_table(topic.producer, topic.topic, rows, value_format=form).failed] == [1, 3, 4]
     assert [(row["n"], row["x"]) for row in topic.rows()[4:]] == [(0, 0), (-100, -9.99)]
 
 
@@ -357,7 +358,7 @@ def test_all_null_column_matches_any_optional_field(topic: Subject, form: str, k
     assert (plain(topic.rows()), topic.latest()["version"]) == ([{"id": 1}] * 3, 1)
     # A non-null value after the first batch fails its row instead of being dropped.
     batches = pl.DataFrame({"id": 1, "note": [None, 0.5], "flag": None}).to_arrow().to_reader(1)
-    assert [row for row, _ in topic.producer.send_table(topic.topic, batches, value_format=form).failed] == [1]
+    assert [row for row, _ in try_send_table(topic.producer, topic.topic, batches, value_format=form).failed] == [1]
 
 
 def test_pandas_nan_is_null_only_in_nullable_fields(new: Callable[[], Subject]) -> None:

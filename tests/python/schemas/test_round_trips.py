@@ -14,6 +14,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, given, settings, strategies as st
 
 from support.schemas import Subject, record
+from support.sending import try_send_table
 
 UTC = st.just(dt.timezone.utc)
 NANOSECONDS = st.integers(-(2**62), 2**62).map(lambda nanos: nanos // 10 * 10 + 1)
@@ -89,8 +90,8 @@ def test_tombstone_rows_need_no_value_columns(topic: Subject, form: Any) -> None
     rows = [{"id": "a", "gone": True}, {"id": "b", "gone": False}]
     tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
     for table in tables:
-        [(row, error)] = topic.producer.send_table(
-            topic.topic, table, key="id", tombstones="gone", value_format=form
+        [(row, error)] = try_send_table(
+            topic.producer, topic.topic, table, key="id", tombstones="gone", value_format=form
         ).failed
         assert (row, "no column is left for the value" in str(error)) == (1, True)
     assert [(message.key, message.value) for message in topic.messages()] == [(b"a", None)] * 2
@@ -109,5 +110,5 @@ def test_large_decimal_is_accepted_as_double_only_if_digits_match(topic: Subject
     topic.register(record("Row", total="double"))
     topic.ask("PUT", f"/config/{topic.topic}-value", compatibility="FULL")
     totals = pa.array([Decimal(10**37), Decimal(10**37 + 1)], pa.decimal128(38, 0))
-    [(row, _)] = topic.producer.send_table(topic.topic, pa.table({"total": totals}), value_format="avro").failed
+    [(row, _)] = try_send_table(topic.producer, topic.topic, pa.table({"total": totals}), value_format="avro").failed
     assert (row, topic.rows()) == (1, [{"total": 1e37}])

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pytest
 
 from support.schemas import OWN_COLUMNS, Subject, logical, record
+from support.sending import try_send_table
 
 PROTO3 = 'syntax = "proto3"; '
 A = {"a": {"type": "integer"}}
@@ -31,7 +32,7 @@ def send_back(topic: Subject, form: str, *, polars: bool = False) -> list[str]:
     """Send a scan to its topic, and return the errors of the rows that failed."""
     scan = topic.scan()
     frame = scan.to_polars().drop(OWN_COLUMNS) if polars else scan.to_pyarrow().drop_columns(OWN_COLUMNS)
-    return [str(error) for _, error in topic.producer.send_table(topic.topic, frame, value_format=form).failed]
+    return [str(error) for _, error in try_send_table(topic.producer, topic.topic, frame, value_format=form).failed]
 
 
 def check_sent_back(topic: Subject, form: str, *, polars: bool = False) -> None:
@@ -128,7 +129,7 @@ def test_avro_values_resend_unchanged(topic: Subject, schema: Any, values: list[
 def test_empty_protobuf_message_resends_unchanged(topic: Subject, schema: str, value: bytes) -> None:
     topic.send(topic.register(schema, "PROTOBUF"), value, b"\0")
     check_sent_back(topic, "protobuf")
-    [(_, error)] = topic.producer.send_table(topic.topic, [{"e": False}], value_format="protobuf").failed
+    [(_, error)] = try_send_table(topic.producer, topic.topic, [{"e": False}], value_format="protobuf").failed
     assert "must be true, or null" in str(error)
 
 

@@ -18,6 +18,7 @@ import pytest
 
 import strandline as sl
 from support.schemas import Subject, avro, logical, record
+from support.sending import try_send_table
 
 NOON = dt.datetime(2025, 1, 1, 12)
 both_formats = pytest.mark.parametrize("form", ["avro", "protobuf"])
@@ -237,5 +238,5 @@ def test_forward_compatible_subject_accepts_later_dicts(topic: Subject, compatib
 def test_fully_compatible_subject_validates_each_dataframe_row(topic: Subject) -> None:
     topic.ask("PUT", f"/config/{topic.name}", compatibility="FULL")
     send(topic, "json-schema", pd.DataFrame({"x": [[1]]}))
-    sent = topic.producer.send_table(topic.topic, pd.DataFrame({"x": [[2.0], [2.5]]}), value_format="json-schema")
+    sent = try_send_table(topic.producer, topic.topic, pd.DataFrame({"x": [[2.0], [2.5]]}), value_format="json-schema")
     assert ([row for row, _ in sent.failed], topic.rows()) == ([1], [{"x": [1]}, {"x": [2]}])

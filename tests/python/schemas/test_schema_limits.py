@@ -16,6 +16,7 @@ from google.protobuf import descriptor_pb2
 
 import strandline as sl
 from support.schemas import Subject, record
+from support.sending import try_send_table
 
 
 def doubled(levels: int, first: dict[str, Any], *default: Any) -> dict[str, Any]:
@@ -168,7 +169,7 @@ def test_large_patterns_count_toward_the_complexity_limit(new: Callable[[], Subj
         subject.register(schema, "JSON")
         response = subject.post({**schema, "properties": {f"p{n}": {} for n in range(count)}}, "JSON")
         assert ("too complex to compare" in response.get("message", "")) == (subject is topic)
-    [(_, error)] = topic.producer.send_table(topic.topic, [{"x": 1}], value_format="json-schema").failed
+    [(_, error)] = try_send_table(topic.producer, topic.topic, [{"x": 1}], value_format="json-schema").failed
     assert "too complex to check" in str(error)
 
 

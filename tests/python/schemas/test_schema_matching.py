@@ -16,6 +16,7 @@ import pytest
 
 import strandline as sl
 from support.schemas import Subject, logical, record
+from support.sending import try_send_table
 
 UTC = timezone.utc
 MOMENT = datetime(2024, 1, 1, 12, tzinfo=UTC)
@@ -26,7 +27,7 @@ PRICE = logical("bytes", "decimal", precision=4, scale=2)
 def send(topic: Subject, form: str, value: Any = None, /, **columns: Any) -> list[str]:
     """Send columns, and return the errors of the rows that failed."""
     options = {} if value is None else {"value": value}
-    sent = topic.producer.send_table(topic.topic, pa.table(columns), value_format=form, **options)
+    sent = try_send_table(topic.producer, topic.topic, pa.table(columns), value_format=form, **options)
     return [str(error) for _, error in sent.failed]
 
 

@@ -20,6 +20,7 @@ from confluent_kafka.serialization import MessageField, SerializationContext
 from google.protobuf import descriptor_pb2, descriptor_pool, json_format, message_factory, timestamp_pb2
 
 import strandline as sl
+from support.sending import try_send_table
 
 UTC = datetime.timezone.utc
 
@@ -181,7 +182,7 @@ def test_dataframe_is_sent_as_protobuf(cluster: sl.Cluster, registry: SchemaRegi
 def test_null_in_a_repeated_protobuf_field_is_rejected(cluster: sl.Cluster) -> None:
     frame = pl.DataFrame({"tags": [["a", None], ["b"]]})
     with cluster.producer() as producer:
-        sent = producer.send_table("no-nulls", frame, value_format="protobuf")
+        sent = try_send_table(producer, "no-nulls", frame, value_format="protobuf")
     [(row, error)] = sent.failed
     assert (sent.rows, row) == (1, 0)
     assert "field tags[1] is null: it must be string" in str(error)

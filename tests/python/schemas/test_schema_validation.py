@@ -169,7 +169,8 @@ def test_error_names_the_record_and_the_cause(cluster: sl.Cluster) -> None:
 
     with cluster.producer(linger_ms=60_000) as producer:
         deliveries = [producer.send(topic, value, partition=0) for value in (valid, of_other_topic, valid)]
-        producer.flush()
+        with pytest.raises(sl.errors.InvalidRecordError, match="1 record was not written"):
+            producer.flush()
         with pytest.raises(sl.errors.InvalidRecordError, match=f'value of record 1 .* subject "{topic}-value"'):
             deliveries[1].result()
 
@@ -184,7 +185,8 @@ def test_one_response_names_every_invalid_record(cluster: sl.Cluster) -> None:
 
     with cluster.producer(linger_ms=60_000) as producer:
         deliveries = [producer.send(topic, value, partition=0) for value in values]
-        producer.flush()
+        with pytest.raises(sl.errors.InvalidRecordError, match="100 records were not written"):
+            producer.flush()
         for value, delivery in zip(values, deliveries, strict=True):
             if value != valid:
                 with pytest.raises(sl.errors.InvalidRecordError, match=causes[value]):

@@ -19,6 +19,7 @@ import pytest
 
 import strandline as sl
 from support.schemas import Subject, logical, record
+from support.sending import try_send_table
 
 STORED = Path(__file__).with_name("written_bytes.json")
 NOON = dt.datetime(2026, 3, 2, 12, 0, 0, 500_000)
@@ -127,7 +128,7 @@ def written(topic: Subject, case: str, **options: Any) -> list[str | None] | Non
     table, source = table_of(COLUMNS[column]), topic.cluster.topic(topic.topic)
     start = source.latest_offsets()
     try:
-        failed = {row for row, _ in topic.producer.send_table(source, table, value_format=form, **options).failed}
+        failed = {row for row, _ in try_send_table(topic.producer, source, table, value_format=form, **options).failed}
     except ValueError:
         return None
     values = iter(source.scan(start).to_pyarrow()["value"].to_pylist())

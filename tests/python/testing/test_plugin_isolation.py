@@ -98,7 +98,7 @@ def test_members_and_transactions_are_cleaned_up_unless_fixture_owned(pytester: 
             producer = cluster.producer(transactional_id=name)
             (transaction := producer.transaction()).__enter__()
             producer.send(name, "open").result()
-            consumer = cluster.consumer(name, group_id=name, auto_offset_reset="earliest")
+            consumer = cluster.consumer(name, group_id=name, isolation_level="read_uncommitted")
             assert consumer.poll(timeout=60)
             LEFT.append((producer, transaction, consumer))
 

@@ -223,16 +223,42 @@ def test_workers_that_share_a_transactional_producer_dead_letter_nothing(
     assert len(warnings(caplog, "send_offsets is not exactly-once with workers=4")) == 1
 
 
-@pytest.mark.parametrize(("messages", "expected"), [(19, 0), (40, 1)])
-def test_twenty_undeclared_failures_in_a_row_name_both_arguments(
-    cluster: sl.Cluster, new_topic: NewTopic, caplog: pytest.LogCaptureFixture, messages: int, expected: int
+@BATCHING
+@pytest.mark.parametrize("kind", KINDS)
+def test_undeclared_outage_pauses_the_workers(
+    cluster: sl.Cluster, new_topic: NewTopic, caplog: pytest.LogCaptureFixture, kind: str, batching: dict[str, int]
 ) -> None:
     topic = new_topic()
-    fill(cluster, topic, messages)
-    work(cluster, topic, "process", fail, messages, retries=0, dead_letter=new_topic())
-    advice = warnings(caplog, "handler calls in a row have failed")
-    assert len(advice) == expected
-    assert all("pause_on=" in text and "reject_on=" in text for text in advice)
+    fill(cluster, topic, 200)
+    calls = itertools.count()
+
+    def handle(_received: object) -> None:
+        if next(calls) < 25:
+            raise LookupError
+
+    assert work(cluster, topic, kind, handle, 200, backoff=0, dead_letter=new_topic(), **batching) == (200, 0)
+    assert len(warnings(caplog, "paused until")) == 1
+
+
+@pytest.mark.parametrize("kind", ["consumer", "queue"])
+def test_bounded_run_gives_up_its_last_message(cluster: sl.Cluster, new_topic: NewTopic, kind: str) -> None:
+    topic = new_topic()
+    fill(cluster, topic, 1)
+    worker = reader(cluster, topic) if kind == "consumer" else cluster.queue(topic, group_id=topic.name, idle_timeout=1)
+    with worker:
+        assert worker.process(fail, backoff=0, dead_letter=new_topic()) == (0, 1)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_slow_handler_is_logged(
+    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, kind: str
+) -> None:
+    monkeypatch.setattr("strandline._workers.reporting.SLOW_HANDLER", 0.05)
+    fill(cluster, topic, 1)
+    text = f"the handler for {topic.name}-0 at offset 0 has been running"
+    with ThreadPoolExecutor(1) as thread:
+        work(cluster, topic, kind, lambda _: thread.submit(until, "it is logged", lambda: text in caplog.text), 1)
+    assert len(warnings(caplog, text)) == 1
 
 
 def test_backoff_above_its_maximum_is_reported(

@@ -5,7 +5,7 @@ import itertools
 import logging
 import random
 from collections import defaultdict, deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from contextlib import nullcontext
 from typing import Any, NamedTuple
 
@@ -46,8 +46,12 @@ class Simulation(pool.Pool[sl.Message]):
     now = 0.0
 
     def __init__(self, keys: list[str], fails: Callable[[list[int], float], Exception | None], **options: Any) -> None:
-        settings = {"workers": 1, "retries": 5, "backoff": 1.0, "ordering_keys": _key_hashes, **options}
+        settings = {"workers": 1, "retries": None, "backoff": 1.0, "ordering_keys": _key_hashes, **options}
         ahead = settings.pop("ahead", 100)
+        # Whether the run ends with its messages, instead of waiting for more.
+        self.is_bounded = settings.pop("is_bounded", True)
+        # The time between two messages' arrivals.
+        self.interval = settings.pop("interval", 0.0)
         self.meter: Any = Meter()
         outcomes: Any = self
         super().__init__(Rules(print, **settings), ahead, outcomes, Control(), self.meter)
@@ -85,7 +89,7 @@ class Simulation(pool.Pool[sl.Message]):
             self.finished_at[message.offset] = self.now
         return []
 
-    async def give_up(self, message: sl.Message, _error: Exception | None, _tries: int) -> None:
+    async def give_up(self, message: sl.Message, _failure: object, _tries: int) -> None:
         self.given_up.append(message.offset)
         self.finish([message])
 
@@ -99,11 +103,11 @@ class Simulation(pool.Pool[sl.Message]):
         return self
 
     def _read(self) -> bool:
-        if not self.unread:
+        if not self.unread and self.is_bounded:
             self.flush()
-        if not self.unread or self.is_full():
+        if not self.unread or self.is_full() or self.unread[0].offset * self.interval > self.now:
             return False
-        count = min(self.read_ahead.max_records or self.max_poll_records, len(self.unread))
+        count = 1 if self.interval else min(self.max_poll_records, len(self.unread))
         self.add([self.unread.popleft() for _ in range(count)])
         return True
 
@@ -131,7 +135,7 @@ class Simulation(pool.Pool[sl.Message]):
             _, _, task, error = heapq.heappop(self.in_flight)
             if error is None:
                 self.finish(task.messages)
-            self._end_attempt(task, error is None or complete(self._after_failure(task, error)))
+            self._end_attempt(task, pool.SUCCEEDED if error is None else complete(self._after_failure(task, error)))
 
 
 @pytest.fixture(autouse=True)
@@ -175,7 +179,7 @@ def run_scenario(seed: int) -> None:
     options = {
         "workers": chance.choice([1, 4]),
         "max_records": chance.choice([None, 8]),
-        "retries": chance.choice([0, 2]),
+        "retries": chance.choice([0, 2, None]),
     }
     simulation = Simulation(keys, fails, reject_on=ValueError, pause_on=ConnectionError, **options).run()
 
@@ -265,31 +269,70 @@ def test_brief_undeclared_outage_does_not_split_batches_into_single_messages() -
     assert sum(call.error is None for call in simulation.calls) < 50
 
 
-@pytest.mark.parametrize(
-    ("options", "limit"),
-    [
-        ({"ahead": 1000}, 3500),
-        ({"ahead": 1000, "max_records": 100}, 1500),
-        ({"ahead": 0, "workers": 8}, 500),
-    ],
-    ids=["consumer", "batches", "queue"],
-)
-def test_undeclared_outage_gives_up_a_bounded_number_of_messages(options: dict[str, int], limit: int) -> None:
-    simulation = Simulation(distinct_keys(20_000), outage_until(120), **options).run(seconds=120)
-    assert 0 < len(simulation.given_up) <= limit
+def run_undeclared_outage(seed: int) -> None:
+    """Run a service through a total or flapping outage of under ten minutes."""
+    chance = random.Random(seed)
+    duration = chance.choice([5, 60, 590])
+    down_seconds = chance.choice([duration, 0.3, 0.5, 1, 2, 7])
+    period = down_seconds + chance.choice([0.2, 0.5, 1, 3])
+    interval = chance.choice([0, 0.07, 0.25, 1])
+    keys = [str(chance.randrange(chance.choice([1, 5, 200]))) for _ in range(300)]
+
+    def fails(_offsets: list[int], now: float) -> Exception | None:
+        return OSError() if 0.05 <= now < duration and (now - 0.05) % period < down_seconds else None
+
+    options = {
+        "workers": chance.choice([1, 4]),
+        "max_records": chance.choice([None, 8]),
+        "backoff": chance.choice([0.05, 1]),
+        "ahead": chance.choice([0, 100]),
+    }
+    simulation = Simulation(keys, fails, is_bounded=False, interval=interval, **options).run()
+    assert simulation.given_up == []
+    assert len(simulation.finished_at) == len(keys)
+    check_key_order(simulation, keys)
 
 
-def test_one_message_per_second_passes_the_limit_on_failures() -> None:
-    def fails(offsets: list[int], _now: float) -> Exception | None:
-        return LookupError() if offsets[0] < 13 else None
+@pytest.mark.soak
+def test_undeclared_outage_gives_up_no_message() -> None:
+    for seed in range(100 * TIMES):
+        try:
+            run_undeclared_outage(seed)
+        except AssertionError as error:
+            raise AssertionError(f"with seed {seed}") from error
 
-    simulation = Simulation(distinct_keys(100), fails, ahead=0)
-    first_batch = [simulation.unread.popleft() for _ in range(10)]
-    simulation.add(first_batch)
-    while simulation._start_call():
-        simulation._advance()
-    simulation.run(seconds=5)
 
-    first_calls = {call.offsets[0]: call.began_at for call in reversed(simulation.calls)}
-    assert [round(first_calls[offset]) for offset in (10, 11, 12, 13)] == [0, 1, 2, 3]
-    assert set(simulation.finished_at) == set(range(13, 100))
+def bad_messages(bad: Container[int]) -> Callable[[list[int], float], Exception | None]:
+    return lambda offsets, _now: LookupError() if any(offset in bad for offset in offsets) else None
+
+
+@pytest.mark.parametrize("options", [{}, {"workers": 4}, {"max_records": 100}, {"max_records": 100, "workers": 4}])
+def test_one_bad_message_in_1000_costs_no_more_than_with_explicit_retries(options: dict[str, int]) -> None:
+    bad = range(500, 10_000, 1000)
+
+    def last_success_at(retries: int | None) -> float:
+        simulation = Simulation(distinct_keys(10_000), bad_messages(bad), retries=retries, ahead=1000, **options).run()
+        assert sorted(simulation.given_up) == list(bad)
+        return max(call.began_at for call in simulation.calls if call.error is None)
+
+    assert last_success_at(None) <= last_success_at(5) + 2 * CALL_SECONDS
+
+
+@pytest.mark.parametrize("interval", [0, 1], ids=["busy", "quiet"])
+def test_bad_message_is_given_up_among_successes(interval: float) -> None:
+    simulation = Simulation(distinct_keys(5000), bad_messages({3}), is_bounded=False, interval=interval).run(45)
+    assert simulation.given_up == [3]
+
+
+@pytest.mark.parametrize("max_records", [None, 100])
+@pytest.mark.parametrize("keys", [["same"] * 5000, distinct_keys(5000)], ids=["one key", "distinct keys"])
+def test_ten_minutes_without_a_success_give_up_one_message(keys: list[str], max_records: int | None) -> None:
+    simulation = Simulation(keys, bad_messages(range(5000)), is_bounded=False, max_records=max_records).run(1500)
+    first, second = simulation.finished_at.values()
+    assert 600 <= first < 660
+    assert 600 <= second - first < 660
+
+
+def test_bounded_run_retries_its_last_message_with_the_usual_backoff() -> None:
+    simulation = Simulation(distinct_keys(3), bad_messages({2})).run()
+    assert [round(call.began_at) for call in simulation.calls if call.error] == [0, 1, 3, 7, 15, 31]

@@ -52,7 +52,7 @@ async def take(queue: sl.AsyncQueue, count: int) -> list[int]:
 def test_loop_accepts_each_job_on_the_next_iteration(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     with cluster.queue(jobs.name, group_id="loop") as queue:
         assert numbers(islice(queue, 10)) == list(range(10))
-    assert (queue.counts.accepted, left(cluster, jobs, "loop")) == (10, 0)
+    assert (queue.counts.accepted, left(cluster, jobs, "loop")) == (9, 1)
 
 
 def test_idle_timeout_ends_iteration_and_run(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -96,12 +96,12 @@ def test_exception_in_loop_body_releases_the_job(cluster: sl.Cluster, jobs: sl.T
     assert sorted(work(100)) == list(range(2, 10))
 
 
-def test_break_accepts_the_last_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
+def test_break_releases_the_last_job(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     for job in cluster.queue(jobs.name, group_id="breaks"):
         if job.value == b"4":
             break
     # The first queue is still open, but releases its prefetched jobs after one second.
-    assert sorted(numbers(islice(cluster.queue(jobs.name, group_id="breaks"), 5))) == list(range(5, 10))
+    assert sorted(numbers(islice(cluster.queue(jobs.name, group_id="breaks"), 6))) == list(range(4, 10))
 
 
 def test_loop_body_can_release_or_reject_a_job_explicitly(cluster: sl.Cluster, jobs: sl.Topic) -> None:
@@ -119,6 +119,7 @@ def test_loop_body_can_release_or_reject_a_job_explicitly(cluster: sl.Cluster, j
                 with pytest.raises(InvalidRequestError, match="rejected already"):
                     job.accept()
             assert job.decided == (number in {1, 2} and deliveries[1] != 3)
+        job.accept()
     assert deliveries == Counter({number: 3 if number == 1 else 1 for number in range(10)})
     assert queue.counts == (9, 2, 1, 0)
 
@@ -295,7 +296,12 @@ def test_async_workers_run_concurrently_and_retry_failed_jobs(run: Run, cluster:
 
         queue = cluster.async_queue(jobs.name, group_id=group)
         worked = await queue.run(
-            handle, workers=5, retries=1, backoff=0.05, progress=lambda *counts: sum(counts) == 10 and queue.stop()
+            handle,
+            workers=5,
+            retries=1,
+            backoff=0.05,
+            dead_letter=f"{jobs.name}.dead",
+            progress=lambda *counts: sum(counts) == 10 and queue.stop(),
         )
         assert worked == (9, 1)
         assert tries == Counter({number: 2 if number == 7 else 1 for number in range(10)})

@@ -60,7 +60,9 @@ def test_advancing_the_loop_raises_until_the_job_is_decided(cluster: sl.Cluster,
         jobs = iter(queue)
         job = next(jobs)
         for _ in range(2):
-            with pytest.raises(InvalidRequestError, match=r"offset=0.* is undecided: do the work inside `with job:`"):
+            with pytest.raises(
+                InvalidRequestError, match=r"offset=0.* is undecided: do the work inside `with message:`"
+            ):
                 next(jobs)
         assert job.accept()
         assert next(jobs).offset == 1

@@ -1,6 +1,6 @@
 """Implicit acknowledgement in loops.
 
-A job is accepted on the next iteration, `break` or `return`, and released if its outcome is uncertain.
+A job is accepted on the next iteration, and released if its loop ends early.
 """
 
 import asyncio
@@ -17,7 +17,6 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline.queue import _loops as loops
 
 from .helpers import WAIT, fail, fill, queue_of
 
@@ -70,31 +69,13 @@ def loop(code: str, queue: Any, **names: object) -> None:
     "code",
     [
         "sum(work(job) for job in queue)",
-        "[work(job) for job in queue]",
-        "for job in (job for job in queue if job.value): work(job)",
-        "sum(work(job) for job in bar(queue))",
         "sum(map(work, bar(queue)))",
-        "sum(map(work, (job for job in queue)))",
-        "results = map(work, queue)\nsum(results)",
         "jobs = enumerate(queue)\nfor _, job in jobs: work(job)",
         "jobs = iter(queue)\nwhile True: work(next(jobs))",
         "for job in bar(queue): work(job)",
-        "for _ in map(work, bar(queue)): pass",
-        "with pytest.raises(LookupError):\n    for _ in (work(job) for job in queue): pass",
         "for job in takewhile(is_first, queue): pass",
-        "for job in takewhile(is_first, islice(queue, 5)): pass",
-        "[job for job in islice(takewhile(is_first, queue), 5)]",
-        "list(takewhile(is_first, queue))",
-        "for job, _ in zip(queue, range(1)): pass",
         "for _ in map(stops, queue): pass",
-        "for _ in map(stops, islice(queue, 5)): pass",
-        "list(map(stops, queue))",
-        "for _, job in enumerate(queue): work(job)",
-        "for _, job in takewhile(lambda pair: is_first(pair[1]), enumerate(queue)): pass",
-        "until = takewhile\nfor job in until(is_first, queue): pass",
-        "for job in takewhile(is_first, bar(queue)): pass",
         "for job in Wrapper(queue, is_cycle=True): work(job)",
-        "dict(zip(queue, range(1)))",
         "list(islice(queue, 2))",
     ],
 )
@@ -113,38 +94,32 @@ def test_failed_job_is_redelivered_with_a_higher_delivery_count(
     [
         "for job in queue: break",
         "for job in queue: return job",
-        "for job in queue:\n    try: 1 / 0\n    except ZeroDivisionError: break",
-        "for job in queue:\n    with contextlib.nullcontext(): break",
-        "for _, job in enumerate(queue): break",
+        "for job in bar(queue): break",
         "jobs = iter(queue)\nfor job in jobs: break",
-        "for job in bar(bar(queue)): break",
-        "for job in (job for job in queue): break",
-        "for _, job in zip(range(1), queue): pass",
-        "jobs = islice(queue, 1)\nfor job in jobs: pass",
-        "[work(job) for job in islice(queue, 1)]",
-        "sum(work(job) for job in islice(queue, 1))",
-        "for job in Wrapper(queue, is_cycle=False): break",
-        "for pair in enumerate(islice(queue, 1)): pass",
-        "for job in queue:\n    for _ in range(2): pass\n    break",
-        "for job in queue:\n    for _ in range(2): return work(job)",
-        "for job in takewhile(is_first, queue): break",
-        "for job in islice(takewhile(is_first, queue), 1): pass",
+        "for job in islice(queue, 1): pass",
     ],
 )
-def test_loop_that_ends_normally_accepts_its_last_job(
+def test_loop_that_ends_early_releases_its_last_job_with_a_warning(
     cluster: sl.Cluster, topic: sl.Topic, code: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with queue_of(cluster, topic, 1) as queue:
         loop(code, queue)
-    assert (queue.counts.accepted, "is not accepted" in caplog.text) == (1, False)
+    assert queue.counts[:2] == (0, 1)
+    assert "offset 0 is not accepted" in caplog.text
 
 
-def test_job_with_uncertain_outcome_is_released_with_a_warning(
-    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture
-) -> None:
-    with queue_of(cluster, topic, 1) as queue:
-        loop("jobs = enumerate(queue)\nfor _ in jobs: break", queue)
-    assert (queue.counts.released, "offset 0 is not accepted" in caplog.text) == (1, True)
+def test_job_of_a_broken_loop_is_released_although_it_is_still_referenced(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with queue_of(cluster, topic, 1) as queue, queue_of(cluster, topic, 0) as other:
+        for job in queue:  # noqa: B007
+            break
+        queue.stop()
+        assert other.next(WAIT).offset == job.offset
+
+
+def test_with_block_keeps_a_job_after_its_loop(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with queue_of(cluster, topic, 1) as queue, next(iter(queue)):
+        assert queue.next(0) is None
+    assert queue.counts[:2] == (1, 0)
 
 
 def test_interrupt_through_a_generator_does_not_count_as_a_delivery(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -152,16 +127,6 @@ def test_interrupt_through_a_generator_does_not_count_as_a_delivery(cluster: sl.
         loop("for job in bar(queue): raise KeyboardInterrupt", queue)
     with queue_of(cluster, topic, 0) as queue:
         assert queue.next().deliveries == 1
-
-
-@pytest.mark.parametrize("code", ["for job in queue: break", "for job in islice(queue, 1): pass"])
-def test_an_untested_python_releases_the_last_job(
-    cluster: sl.Cluster, topic: sl.Topic, code: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(loops, "IS_TESTED", False)
-    with queue_of(cluster, topic, 1) as queue:
-        loop(code, queue)
-    assert queue.counts[:2] == (0, 1)
 
 
 @pytest.mark.parametrize("code", ["next(iter(queue))", "list(islice(queue, 1))[0]", "next(job for job in queue)"])
@@ -197,10 +162,10 @@ def test_handing_jobs_to_a_pool_is_allowed_and_installs_no_excepthook(cluster: s
     hook = threading.excepthook
     with ThreadPoolExecutor(1) as pool, queue_of(cluster, topic, 3) as queue:
         loop("for job in islice(queue, 3): pool.submit(str, job)", queue, pool=pool)
-    assert (queue.counts.accepted, threading.excepthook) == (3, hook)
+    assert (queue.counts.accepted, threading.excepthook) == (2, hook)
 
 
-def test_break_accepts_the_last_job_of_an_async_loop(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_break_releases_the_last_job_of_an_async_loop(cluster: sl.Cluster, topic: sl.Topic) -> None:
     async def main() -> None:
         async with queue:
             async for job in queue:
@@ -209,7 +174,7 @@ def test_break_accepts_the_last_job_of_an_async_loop(cluster: sl.Cluster, topic:
 
     queue = queue_of(cluster, topic, 2, "async_")
     asyncio.run(main())
-    assert queue.counts.accepted == 2
+    assert queue.counts[:2] == (1, 1)
 
 
 @pytest.mark.parametrize("prefix", ["", "async_"])
@@ -267,7 +232,7 @@ def test_stored_iterator_releases_the_job_when_the_body_raises(cluster: sl.Clust
             break
         assert (job.deliveries, job.decided) == (2, False)
         del jobs
-    assert queue.counts[:2] == (1, 1)
+    assert queue.counts[:2] == (0, 2)
 
 
 def test_stored_async_iterator_releases_the_job_when_the_body_raises(cluster: sl.Cluster, topic: sl.Topic) -> None:

@@ -97,9 +97,7 @@ def test_read_ahead_that_is_full_of_blocked_messages_is_logged(
 
 
 @pytest.mark.parametrize("kind", ["process", "run"])
-def test_good_messages_pass_ten_that_await_their_retries(
-    cluster: sl.Cluster, topic: sl.Topic, caplog: pytest.LogCaptureFixture, kind: str
-) -> None:
+def test_good_messages_pass_ten_that_await_their_retries(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 10)
     worker = cluster.queue(topic, group_id=topic.name) if kind == "run" else reader(cluster, topic, stop_at_end=False)
     done = []
@@ -111,7 +109,7 @@ def test_good_messages_pass_ten_that_await_their_retries(
 
     with ThreadPoolExecutor() as threads, worker:
         processing = threads.submit(worker.process, handle, backoff=WAIT)
-        until("the limit is logged", lambda: "reading only one message per second" in caplog.text)
+        until("all ten have failed", lambda: worker.metrics()["handler-error-total"] == 10)
         fill(cluster, topic, 200)
         until("the good messages are done", lambda: len(done) == 200, seconds=WAIT / 2)
     assert processing.result() == (200, 0)

@@ -358,10 +358,10 @@ def test_model_detects_a_key_that_continues_after_a_failure(
 ) -> None:
     after_failure = pool.Pool._after_failure
 
-    async def unblocks_the_key(self: Any, task: Any, error: BaseException) -> bool | None:
+    async def unblocks_the_key(self: Any, task: Any, error: BaseException) -> pool.Attempt:
         with contextlib.suppress(FailureError):
             return await after_failure(self, task, error)
-        return False
+        return pool.Attempt(pool.Verdict.GIVEN_UP)
 
     monkeypatch.setattr(pool.Pool, "_after_failure", unblocks_the_key)
     with pytest.raises(AssertionError, match="a key is out of order"):

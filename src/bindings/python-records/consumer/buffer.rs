@@ -2,7 +2,8 @@
 //! messages that Python is still processing.
 //!
 //! A message is in progress from the time Python receives it until Python polls again, commits it, or closes the
-//! consumer cleanly.
+//! consumer cleanly. A `stop_at_end` loop may only have collected its messages, so all of them are unfinished if the
+//! application fails after that loop.
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::ops::Range;
@@ -37,6 +38,17 @@ pub(crate) struct BufferedRange {
     pub(crate) end: Offset,
 }
 
+/// The progress of a `stop_at_end` loop.
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum BoundedLoop {
+    #[default]
+    Reading,
+    /// The loop has reached the end, and the application has not started to read again.
+    Ended,
+    /// The application failed after the loop had ended.
+    Failed,
+}
+
 /// Messages that were fetched but not returned to Python yet.
 #[derive(Default)]
 pub(crate) struct Buffer {
@@ -54,6 +66,9 @@ pub(crate) struct Buffer {
     in_progress: Vec<InProgressRange>,
     /// Whether a close or unsubscribe determined that the in-progress messages were not fully processed.
     is_unfinished: bool,
+    bounded_loop: BoundedLoop,
+    /// Where the `stop_at_end` loop began in each partition, or the application's later commit.
+    loop_starts: HashMap<TopicPartition, CommittedOffset>,
 }
 
 impl Buffer {
@@ -99,6 +114,59 @@ impl Buffer {
     pub(crate) fn extend(&mut self, batches: Vec<FetchedBatch>, registry: Option<&Arc<RegistryClient>>) {
         let buffered = |records| BufferedRecords { origin: MessageOrigin::new(&records, registry), records };
         self.batches.extend(batches.into_iter().map(buffered));
+    }
+
+    /// Records where the buffered messages start, if they are the first of a `stop_at_end` loop in their partition.
+    pub(crate) fn note_loop_starts(&mut self) {
+        if self.batches.is_empty() {
+            return;
+        }
+        self.begin_reading();
+        for (name, BufferedRange { first, .. }) in self.buffered_positions() {
+            let start = self.loop_starts.entry(name).or_insert_with(|| first.clone());
+            // The partition may have been rewound, for example because its topic was recreated.
+            if first.offset < start.offset {
+                *start = first;
+            }
+        }
+    }
+
+    /// Records that the application reads again, which finishes the messages of a loop that has ended.
+    pub(crate) fn begin_reading(&mut self) {
+        if self.bounded_loop == BoundedLoop::Ended {
+            self.forget_loop();
+        }
+    }
+
+    /// Stops tracking the messages of the `stop_at_end` loop.
+    pub(crate) fn forget_loop(&mut self) {
+        self.bounded_loop = BoundedLoop::Reading;
+        self.loop_starts.clear();
+    }
+
+    /// Records that a `stop_at_end` loop has reached the end.
+    pub(crate) fn end_loop(&mut self) {
+        if self.bounded_loop == BoundedLoop::Reading && !self.loop_starts.is_empty() {
+            self.bounded_loop = BoundedLoop::Ended;
+        }
+    }
+
+    pub(crate) fn has_loop_ended(&self) -> bool {
+        self.bounded_loop == BoundedLoop::Ended
+    }
+
+    /// Marks all messages of the loop that has ended as unfinished.
+    pub(crate) fn fail_loop(&mut self) {
+        self.bounded_loop = BoundedLoop::Failed;
+    }
+
+    /// Records an explicit commit, which a later failure does not undo.
+    pub(crate) fn note_commit(&mut self, offsets: &HashMap<TopicPartition, CommittedOffset>) {
+        for (name, start) in &mut self.loop_starts {
+            if let Some(committed) = offsets.get(name) {
+                start.clone_from(committed);
+            }
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -148,6 +216,7 @@ impl Buffer {
     pub(crate) fn reset_partitions(&mut self, partitions: &[TopicPartition]) {
         self.drop_buffered(partitions);
         self.in_progress.retain(|range| !partitions.contains(range.origin.partition()));
+        self.loop_starts.retain(|name, _| !partitions.contains(name));
         self.seeked_partitions.extend(partitions.iter().cloned());
     }
 
@@ -166,9 +235,11 @@ impl Buffer {
         self.has_in_progress() && !self.is_unfinished
     }
 
-    /// Returns the position of each partition's first in-progress message if `is_unfinished` is set, or else an empty
-    /// map.
+    /// Returns the position of each partition's first message that a close has marked as unfinished.
     pub(crate) fn unfinished_positions(&self) -> HashMap<TopicPartition, CommittedOffset> {
+        if self.bounded_loop == BoundedLoop::Failed {
+            return self.loop_starts.clone();
+        }
         let in_progress = self.in_progress.iter().rev().filter(|range| self.is_unfinished && !range.offsets.is_empty());
         in_progress
             .map(|range| (range.origin.partition().clone(), range.origin.commit_of(range.offsets.start)))
@@ -181,6 +252,7 @@ impl Buffer {
         let unfinished = self.unfinished_positions();
         self.is_unfinished = false;
         self.in_progress.clear();
+        self.forget_loop();
         self.announced_partitions.clear();
         self.events.clear();
         unfinished

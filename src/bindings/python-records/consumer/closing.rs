@@ -71,6 +71,11 @@ impl Inner {
         let is_finished = !has_in_progress || self.recipient.has_finished(py, cause)?;
         self.buffer.lock().record_completion(is_finished);
 
+        let has_loop_ended = self.buffer.lock().has_loop_ended();
+        if has_loop_ended && cause.is_failure(py)? {
+            self.buffer.lock().fail_loop();
+        }
+
         let callbacks = self.callbacks.lock().clone();
         let Some(callback) = &callbacks.revoke else { return Ok(None) };
         if !self.is_revoke_due() {

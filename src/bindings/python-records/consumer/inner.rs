@@ -224,7 +224,14 @@ impl Inner {
         }
         let polled = reader.poll(max_records, timeout).await?;
         self.add_events(reader, polled.events);
-        self.buffer.lock().extend(polled.batches, self.source.registry());
+
+        // `process` tracks its messages itself.
+        let is_bounded_loop = self.stop_at_end && self.processing.borrow().is_none();
+        let mut buffer = self.buffer.lock();
+        buffer.extend(polled.batches, self.source.registry());
+        if is_bounded_loop {
+            buffer.note_loop_starts();
+        }
         Ok(())
     }
 
@@ -289,6 +296,7 @@ impl Inner {
                         log::soon(log::Level::Warning, message);
                     }
                     self.explain_end(&reader);
+                    self.buffer.lock().end_loop();
                     return Ok(Advanced::AtEnd);
                 }
                 let timeout = if to_end { remaining.min(END_CHECK_INTERVAL) } else { remaining };
@@ -379,7 +387,7 @@ impl Inner {
         let mut warnings = Vec::new();
         for topic in topics {
             let cause = if skipped.iter().any(|name| name.topic == *topic) {
-                "a consumer starts at the end by default: pass start=\"earliest\" to read the existing records"
+                "a consumer without a group starts at the end: pass start=\"earliest\" to read the existing records"
             } else if reader.config().allow_auto_create && !nonempty_topics.contains(topic) {
                 "the assigned partitions are empty: check the topic's name. A consumer creates a missing topic unless \
                  you pass allow_auto_create_topics=False"

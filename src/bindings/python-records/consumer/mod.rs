@@ -56,9 +56,9 @@ pub use shared::{found_offset, found_time, timestamp_queries, with_start};
 /// A client that reads messages from topics, on its own or as part of a consumer group.
 ///
 /// Create one with `Cluster.consumer` or `Client.consumer`, or connect directly with
-/// `Consumer("host:9092", "flights")`. It starts at the end of each partition unless there is a
-/// committed offset or you pass `start="earliest"`. Iteration waits indefinitely for new messages
-/// unless `stop_at_end` is set.
+/// `Consumer("host:9092", "flights")`. A group resumes at its committed offsets, or else at the
+/// beginning, and a consumer without a group starts at the end. Records of open and aborted transactions
+/// are hidden. Iteration waits indefinitely for new messages unless `stop_at_end` is set.
 ///
 /// With a `group_id`, the consumer shares partitions with the other group members. It commits the
 /// offsets of processed messages periodically and on `close()`, unless `enable_auto_commit=False`.
@@ -79,12 +79,13 @@ pub use shared::{found_offset, found_time, timestamp_queries, with_start};
 /// group_id : str, optional
 ///     Consumer group to join. The group divides the partitions among its members. Without a group, the
 ///     consumer reads every partition and commits no offsets.
-/// start : {"earliest", "latest"}, default "latest"
+/// start : {"earliest", "latest"}, optional
 ///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
-///     `auto.offset.reset`.
+///     `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
 /// stop_at_end : bool, default False
 ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+///     ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+///     has ended, the group's next run receives the loop's messages again.
 /// config : dict or path-like, optional
 ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
 ///     path to a properties file.
@@ -125,12 +126,13 @@ pub struct Consumer(Shared);
 /// group_id : str, optional
 ///     Consumer group to join. The group divides the partitions among its members. Without a group, the
 ///     consumer reads every partition and commits no offsets.
-/// start : {"earliest", "latest"}, default "latest"
+/// start : {"earliest", "latest"}, optional
 ///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
-///     `auto.offset.reset`.
+///     `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
 /// stop_at_end : bool, default False
 ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+///     ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+///     has ended, the group's next run receives the loop's messages again.
 /// config : dict or path-like, optional
 ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
 ///     path to a properties file.
@@ -314,8 +316,15 @@ faces! {
                 let committing: std::pin::Pin<Box<dyn Future<Output = client::Result<()>> + Send>> = {
                     let reader = inner.lock_resolved().await?;
                     match offsets {
-                        Some(offsets) => Box::pin(reader.commit(Some(inner.with_topic_ids(&reader, offsets)))),
-                        None => Box::pin(reader.commit_positions(inner.handed_out(&reader))),
+                        Some(offsets) => {
+                            inner.buffer.lock().note_commit(&offsets);
+                            Box::pin(reader.commit(Some(inner.with_topic_ids(&reader, offsets))))
+                        }
+                        None => {
+                            let positions = inner.handed_out(&reader);
+                            inner.buffer.lock().note_commit(&positions);
+                            Box::pin(reader.commit_positions(positions))
+                        }
                     }
                 };
                 committing.await

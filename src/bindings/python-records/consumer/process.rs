@@ -35,21 +35,14 @@ struct Polling {
     /// The list that receives the messages. The processor owns it before the call, so an interrupt after the call loses
     /// no messages. If `None`, the consumer only handles rebalance events.
     inbox: Option<Py<PyList>>,
-    /// The maximum number of messages to fetch, if it is not `max.poll.records`.
-    max_records: Option<usize>,
     deadline: Instant,
     has_waited: bool,
 }
 
 impl Polling {
-    fn new(
-        inner: &Arc<Inner>,
-        inbox: Option<Py<PyList>>,
-        seconds: f64,
-        max_records: Option<usize>,
-    ) -> PyResult<Polling> {
+    fn new(inner: &Arc<Inner>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Polling> {
         let deadline = Instant::now() + convert::timeout(Some(seconds))?.unwrap_or_default();
-        Ok(Polling { inner: inner.clone(), inbox, max_records, deadline, has_waited: false })
+        Ok(Polling { inner: inner.clone(), inbox, deadline, has_waited: false })
     }
 
     /// Moves the fetched messages to the inbox. Returns the next future to wait for, or `None` if the call is complete.
@@ -73,7 +66,7 @@ impl Polling {
         if remaining.is_zero() && has_waited {
             return Ok(None);
         }
-        Ok(Some(Box::pin(self.inner.clone().advance(self.max_records, remaining, self.inner.stop_at_end))))
+        Ok(Some(Box::pin(self.inner.clone().advance(None, remaining, self.inner.stop_at_end))))
     }
 }
 
@@ -93,6 +86,7 @@ impl Inner {
     pub(crate) fn begin_loop(&self) -> PyResult<&LoopWatch> {
         self.check_not_processing()?;
         self.end_offsets.lock().by_partition.clear();
+        self.buffer.lock().begin_reading();
         Ok(&self.recipient.watch)
     }
 
@@ -179,6 +173,7 @@ faces! {
                 return Err(errors::invalid("process is running on this consumer already: give that call more workers"));
             }
             inner.buffer.lock().finish_in_progress();
+            inner.buffer.lock().forget_loop();
             let auto_commit = reader.set_auto_commit(None);
             inner.processing.send_replace(Some(Arc::new(Processing { processor, auto_commit, must_close: AtomicBool::new(false) })));
             inner.end_offsets.lock().by_partition.clear();
@@ -272,8 +267,9 @@ impl Consumer {
     ///     Ordering guarantee. `"key"` processes messages with the same key sequentially, and messages
     ///     without a key in any order. `"partition"` processes each partition sequentially. `"none"`
     ///     imposes no order.
-    /// retries : int, default 5
-    ///     Maximum number of retries for a failed message.
+    /// retries : int, optional
+    ///     Maximum number of retries for a failed message. By default, there are 5, and failures
+    ///     count only while other calls succeed, so that an outage pauses the workers instead.
     /// backoff : float, str or timedelta, default 1.0
     ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
     /// dead_letter : str or Topic, optional
@@ -308,8 +304,8 @@ impl Consumer {
     /// >>> [number for number in seen if number % 2 == 0]
     /// [0, 2, 4]
     #[pyo3(
-        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
-        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
+        signature = (handler, *, workers=1, order="key", retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, workers=1, order='key', retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process<'py>(
@@ -317,7 +313,7 @@ impl Consumer {
         handler: &Bound<'py, PyAny>,
         workers: i64,
         order: &str,
-        retries: i64,
+        retries: Option<i64>,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
         reject_on: Option<&Bound<'py, PyAny>>,
@@ -352,8 +348,9 @@ impl Consumer {
     /// order : {"key", "partition", "none"}, default "key"
     ///     Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
     ///     share a batch, where they appear in order.
-    /// retries : int, default 5
-    ///     Maximum number of retries for each message that fails alone.
+    /// retries : int, optional
+    ///     Maximum number of retries for each message that fails alone. By default, there are 5, and
+    ///     failures count only while other calls succeed, so that an outage pauses the workers instead.
     /// backoff : float, str or timedelta, default 1.0
     ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
     /// dead_letter : str or Topic, optional
@@ -387,8 +384,8 @@ impl Consumer {
     /// 2
     /// ProcessResult(done=5, failed=0)
     #[pyo3(
-        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
-        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
+        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process_batches<'py>(
@@ -398,7 +395,7 @@ impl Consumer {
         #[pyo3(from_py_with = arg::max_wait)] max_wait: f64,
         workers: i64,
         order: &str,
-        retries: i64,
+        retries: Option<i64>,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
         reject_on: Option<&Bound<'py, PyAny>>,
@@ -414,16 +411,10 @@ impl Consumer {
     }
 
     /// Add the next messages to `inbox`; without one, only take part in the group. Returns whether the consumer is at its end.
-    #[pyo3(signature = (inbox, seconds, max_records=None))]
-    fn _poll(
-        &self,
-        py: Python<'_>,
-        inbox: Option<Py<PyList>>,
-        seconds: f64,
-        max_records: Option<usize>,
-    ) -> PyResult<bool> {
+    #[pyo3(signature = (inbox, seconds))]
+    fn _poll(&self, py: Python<'_>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<bool> {
         let inner = self.0.inner()?;
-        let mut polling = Polling::new(inner, inbox, seconds, max_records)?;
+        let mut polling = Polling::new(inner, inbox, seconds)?;
         loop {
             inner.check_reading()?;
             inner.run_callbacks(py)?;
@@ -458,8 +449,9 @@ impl AsyncConsumer {
     ///     Ordering guarantee. `"key"` processes messages with the same key sequentially, and messages
     ///     without a key in any order. `"partition"` processes each partition sequentially. `"none"`
     ///     imposes no order.
-    /// retries : int, default 5
-    ///     Maximum number of retries for a failed message.
+    /// retries : int, optional
+    ///     Maximum number of retries for a failed message. By default, there are 5, and failures
+    ///     count only while other calls succeed, so that an outage pauses the workers instead.
     /// backoff : float, str or timedelta, default 1.0
     ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
     /// dead_letter : str or Topic, optional
@@ -479,8 +471,8 @@ impl AsyncConsumer {
     /// ProcessResult
     ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     #[pyo3(
-        signature = (handler, *, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
-        text_signature = "($self, handler, *, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
+        signature = (handler, *, workers=1, order="key", retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, workers=1, order='key', retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process<'py>(
@@ -488,7 +480,7 @@ impl AsyncConsumer {
         handler: &Bound<'py, PyAny>,
         workers: i64,
         order: &str,
-        retries: i64,
+        retries: Option<i64>,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
         reject_on: Option<&Bound<'py, PyAny>>,
@@ -520,8 +512,9 @@ impl AsyncConsumer {
     /// order : {"key", "partition", "none"}, default "key"
     ///     Ordering guarantee, as for `process`. Messages with the same key, or from the same partition, can
     ///     share a batch, where they appear in order.
-    /// retries : int, default 5
-    ///     Maximum number of retries for each message that fails alone.
+    /// retries : int, optional
+    ///     Maximum number of retries for each message that fails alone. By default, there are 5, and
+    ///     failures count only while other calls succeed, so that an outage pauses the workers instead.
     /// backoff : float, str or timedelta, default 1.0
     ///     Delay before the first retry, in seconds. The delay doubles with each retry, up to one minute.
     /// dead_letter : str or Topic, optional
@@ -541,8 +534,8 @@ impl AsyncConsumer {
     /// ProcessResult
     ///     The number of messages that succeeded (`done`) and that exhausted their retries (`failed`).
     #[pyo3(
-        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
-        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=5, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
+        signature = (handler, *, max_records=100, max_wait=0.1, workers=1, order="key", retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=None),
+        text_signature = "($self, handler, *, max_records=100, max_wait=0.1, workers=1, order='key', retries=None, backoff=1.0, dead_letter=None, reject_on=None, pause_on=None, progress=False)"
     )]
     #[allow(clippy::too_many_arguments)]
     fn process_batches<'py>(
@@ -552,7 +545,7 @@ impl AsyncConsumer {
         #[pyo3(from_py_with = arg::max_wait)] max_wait: f64,
         workers: i64,
         order: &str,
-        retries: i64,
+        retries: Option<i64>,
         #[pyo3(from_py_with = arg::backoff)] backoff: f64,
         #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
         reject_on: Option<&Bound<'py, PyAny>>,
@@ -568,15 +561,10 @@ impl AsyncConsumer {
     }
 
     /// As `Consumer._poll`.
-    #[pyo3(signature = (inbox, seconds, max_records=None))]
-    fn _poll(
-        slf: &Bound<'_, Self>,
-        inbox: Option<Py<PyList>>,
-        seconds: f64,
-        max_records: Option<usize>,
-    ) -> PyResult<Coroutine> {
+    #[pyo3(signature = (inbox, seconds))]
+    fn _poll(slf: &Bound<'_, Self>, inbox: Option<Py<PyList>>, seconds: f64) -> PyResult<Coroutine> {
         let inner = slf.get().0.inner()?.clone();
-        let mut polling = Polling::new(&inner, inbox, seconds, max_records)?;
+        let mut polling = Polling::new(&inner, inbox, seconds)?;
         let mut running: Option<RunningFuture<client::Result<Advanced>>> = None;
 
         // The closure runs again after each awaited step. `running` holds the wait that has just finished, if any.
@@ -608,7 +596,7 @@ fn options<'py>(
     py: Python<'py>,
     workers: i64,
     order: &str,
-    retries: i64,
+    retries: Option<i64>,
     backoff: f64,
     dead_letter: Option<&str>,
     progress: Option<&Bound<'py, PyAny>>,

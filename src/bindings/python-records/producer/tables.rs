@@ -14,8 +14,8 @@ impl Producer {
     /// Send each row of a DataFrame or Arrow table as a record, and wait for the results.
     ///
     /// The data is streamed in batches without converting rows to Python objects, so it can be larger than
-    /// memory. Reading pauses while the producer's buffer is full. Failed rows are reported in the result
-    /// and logged as errors.
+    /// memory. Reading pauses while the producer's buffer is full. A failed row does not stop the others,
+    /// and is raised at the end.
     ///
     /// In a terminal or notebook, progress appears on stderr after a second. If the call is interrupted or
     /// fails partway, a note on the exception says how many rows were acknowledged.
@@ -58,7 +58,7 @@ impl Producer {
     ///     The plain formats require `schema` instead of a registry, and write no schema ID.
     /// schema : Schema, optional
     ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-    ///     Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+    ///     Protobuf or JSON Schema definition. Rows that do not match the schema fail.
     ///     Every column in the schema is included in the value, even if it is also the key or timestamp.
     /// partition : int or str, optional
     ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
@@ -84,10 +84,13 @@ impl Producer {
     /// Returns
     /// -------
     /// SentTable
-    ///     The number of rows written, their offsets, and each failed row with its exception.
+    ///     The number of rows written, and their offsets.
     ///
     /// Raises
     /// ------
+    /// KafkaError
+    ///     If any row was not written. The exception's `result` attribute is the `SentTable`, whose `failed`
+    ///     lists each of those rows with its exception.
     /// TypeError
     ///     If `data` is not a supported table type.
     /// ValueError
@@ -200,7 +203,7 @@ impl AsyncProducer {
     ///     The plain formats require `schema` instead of a registry, and write no schema ID.
     /// schema : Schema, optional
     ///     Value schema: an Arrow schema, pydantic model, dataclass, generated Protobuf class, or an Avro,
-    ///     Protobuf or JSON Schema definition. Rows that do not match the schema are reported as failed.
+    ///     Protobuf or JSON Schema definition. Rows that do not match the schema fail.
     ///     Every column in the schema is included in the value, even if it is also the key or timestamp.
     /// partition : int or str, optional
     ///     Partition to write to, or the name of a column of partition numbers. By default, the key's hash
@@ -226,10 +229,13 @@ impl AsyncProducer {
     /// Returns
     /// -------
     /// SentTable
-    ///     The number of rows written, their offsets, and each failed row with its exception.
+    ///     The number of rows written, and their offsets.
     ///
     /// Raises
     /// ------
+    /// KafkaError
+    ///     If any row was not written. The exception's `result` attribute is the `SentTable`, whose `failed`
+    ///     lists each of those rows with its exception.
     /// TypeError
     ///     If `data` is not a supported table type.
     /// ValueError

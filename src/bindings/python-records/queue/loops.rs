@@ -3,26 +3,23 @@
 //! | the loop | explicit acknowledgement | implicit acknowledgement |
 //! |---|---|---|
 //! | asks for the next message | an error | accepted |
-//! | ends with `break` or `return` | set aside | accepted |
 //! | ends with an exception | released | released |
-//! | ends for an unknown reason | set aside | set aside, with a warning |
+//! | ends early in any other way | set aside | set aside, with a warning |
 //!
-//! A message that is set aside is released unless the application acknowledges it in time. Only implicit mode needs to
-//! know why the loop exited, which `python/strandline/queue/_loops.py` determines.
+//! A message that is set aside is released unless the application acknowledges it in time.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 use pyo3::exceptions::{PyGeneratorExit, PyKeyboardInterrupt};
-use pyo3::intern;
 use pyo3::prelude::*;
-use pyo3::sync::PyOnceLock;
 use strandline_client::queue::ShareRecordOutcome;
-use strandline_python_names as names;
 use strandline_python_runtime::coroutine::Coroutine;
+use strandline_python_runtime::log::{self, Level};
 use strandline_python_runtime::loops::has_raised;
-use strandline_python_runtime::{errors, is_ending};
+use strandline_python_runtime::{self as runtime, errors, is_ending};
 
 use super::NativeQueue;
 use super::message::{QueueMessage, outcome_for_exception};
@@ -31,31 +28,16 @@ use super::message::{QueueMessage, outcome_for_exception};
 #[derive(Clone, Default)]
 pub(super) struct Current(Arc<Mutex<Iteration>>);
 
-/// The place in Python code that requested a message.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct CallSite {
-    code_address: usize,
-    bytecode_offset: i64,
-}
-
 #[derive(Default)]
 struct Iteration {
     job: Option<Py<QueueMessage>>,
-    caller: Option<CallSite>,
-    /// The `Loop` object from `queue/_loops.py` that watches the caller. Always `None` in explicit mode.
-    watcher: Option<Py<PyAny>>,
-    /// Whether a `for` loop over a stored iterator exited without an exception while this message was current.
-    has_exited_loop: bool,
     /// The `LoopSpan` from `opentelemetry/_loops.py`, if the loop is traced.
     span: Option<Py<PyAny>>,
 }
 
 impl Current {
     pub(super) fn set(&self, py: Python<'_>, job: &Py<QueueMessage>) {
-        let mut turn = self.0.lock();
-        turn.has_exited_loop = false;
-        let before = turn.job.replace(job.clone_ref(py));
-        drop(turn);
+        let before = self.0.lock().job.replace(job.clone_ref(py));
         drop(before);
         self.switch_span(py, Some(job));
     }
@@ -82,21 +64,17 @@ impl Current {
     pub(super) fn begin_iteration(&self, py: Python<'_>, queue: &NativeQueue) -> PyResult<()> {
         self.switch_span(py, None);
         match (self.take_undecided(), queue.is_explicit) {
-            (None, true) => Ok(()),
+            (None, _) => Ok(()),
             (Some(job), true) => {
                 // The message stays current, but its span has ended.
                 self.0.lock().job = Some(job.clone_ref(py));
                 Err(errors::invalid(format!(
-                    "the loop requested the next job, but {} is undecided: do the work inside `with job:`, or call \
-                     job.accept(), job.release() or job.reject(). To hold several jobs, take them with queue.next()",
+                    "the loop requested the next message, but {} is undecided: do the work inside `with message:`, \
+                     or call its accept(), release() or reject(). To hold several messages, take them with queue.next()",
                     job.bind(py).repr()?
                 )))
             }
-            (job, false) => {
-                job.map_or(Ok(()), |job| accept(job.bind(py)))?;
-                // The watcher later determines whether the loop was left normally or by an exception.
-                self.ensure_watcher(py)
-            }
+            (Some(job), false) => accept(job.bind(py)),
         }
     }
 
@@ -105,36 +83,13 @@ impl Current {
         job.filter(|job| !job.get().0.is_decided())
     }
 
-    fn watcher<'py>(&self, py: Python<'py>) -> Option<Bound<'py, PyAny>> {
-        self.0.lock().watcher.as_ref().map(|watcher| watcher.bind(py).clone())
-    }
-
-    /// Creates a watcher for the code that is requesting a message, unless the same call site requested the previous
-    /// message.
-    fn ensure_watcher(&self, py: Python<'_>) -> PyResult<()> {
-        let caller = caller(py).ok();
-        let state = self.0.lock();
-        if state.watcher.is_some() && state.caller == caller {
-            return Ok(());
-        }
-        // Creating or dropping a watcher runs Python code, so the lock must not be held.
-        drop(state);
-        let watcher = names::loops::Loop.call(py, ())?;
-        let mut state = self.0.lock();
-        state.caller = caller;
-        let previous_watcher = state.watcher.replace(watcher.unbind());
-        drop(state);
-        drop(previous_watcher);
-        Ok(())
-    }
-
     /// Settles the last message when the loop exits. Python drops a loop's iterator with the exception pending if the
     /// body raised, and with no exception after `break` or `return`. However, a generator hides the exception, and a
     /// reference from a variable or traceback delays the drop.
     fn settle_last_message(&self) {
         // Do not rely on the message being dropped: a traceback may keep it alive for a long time.
         let Some(job) = self.take_undecided() else { return };
-        // In a forked child the queue does not exist. At exit it is closed, and the watcher's module may be gone.
+        // In a forked child the queue does not exist, and at exit it is closed.
         if job.get().0.queue.get().queue().is_err() || is_ending() {
             return;
         }
@@ -143,7 +98,7 @@ impl Current {
             let error = PyErr::take(py);
             let ended = match error.as_ref().filter(|error| !error.is_instance_of::<PyGeneratorExit>(py)) {
                 Some(error) => job.get().0.acknowledge(outcome_for_exception(error.value(py))).map(drop),
-                None => self.end_without_error(job.bind(py)),
+                None => set_aside(job.bind(py)),
             };
             let ended = ended.map_err(|error| handle_drop_error(py, error)).ok();
             if let Some(error) = error {
@@ -157,51 +112,50 @@ impl Current {
             let _ = job.get().0.acknowledge(ShareRecordOutcome::Release);
         }
     }
-
-    /// Settles the last message of a loop that was dropped with no exception pending. Accepts the message only if the
-    /// loop body is known to have finished, and otherwise arranges its release.
-    fn end_without_error(&self, job: &Bound<'_, QueueMessage>) -> PyResult<()> {
-        let acquired = &job.get().0;
-        let Some(watcher) = self.watcher(job.py()) else { return acquired.defer_release() };
-        let has_exited_loop = self.0.lock().has_exited_loop;
-        if has_exited_loop || watcher.call_method1("has_finished", (job,))?.is_truthy()? {
-            return accept(job);
-        }
-        acquired.defer_release()?;
-        // A call in progress may return the message to its caller. Otherwise release it soon, because a traceback could
-        // keep it alive and locked.
-        if !watcher.call_method0("is_in_call")?.is_truthy()? {
-            acquired.release_soon()?;
-        }
-        names::loops::warn.call(job.py(), (job,)).map(drop)
-    }
-
-    /// Records whether a `for` loop over a stored iterator exited without an exception.
-    fn leave(&self, py: Python<'_>) {
-        if is_ending() {
-            return;
-        }
-
-        let job = self.0.lock().job.as_ref().map(|job| job.clone_ref(py));
-        let Some((watcher, job)) = self.watcher(py).zip(job) else { return };
-        let pending = PyErr::take(py);
-        match watcher.call_method1("has_finished", (job,)).and_then(|has_left| has_left.is_truthy()) {
-            Ok(has_left) => self.0.lock().has_exited_loop |= has_left,
-            Err(error) => handle_drop_error(py, error),
-        }
-        pending.into_iter().for_each(|error| error.restore(py));
-    }
 }
 
-/// Accepts a message in implicit mode. The first call per queue logs a hint about explicit acknowledgement.
+/// Arranges the release of the last message of a loop that ended with no exception pending.
+fn set_aside(job: &Bound<'_, QueueMessage>) -> PyResult<()> {
+    let acquired = &job.get().0;
+    acquired.defer_release()?;
+    if acquired.queue.get().is_explicit {
+        return Ok(());
+    }
+
+    // A variable or a traceback could keep the message alive and locked.
+    acquired.release_soon()?;
+    let warning = format!(
+        "{} at offset {} is not accepted, because its loop ended early. Unless it is acknowledged now, it is redelivered: call \
+         message.accept() before leaving the loop, or do the work inside `with message:`",
+        job.as_super().get().topic_partition(),
+        acquired.offset()
+    );
+    log::now(job.py(), Level::Warning, &warning)
+}
+
+/// The groups for which this process has recommended explicit acknowledgement.
+#[derive(Default)]
+struct AdvisedGroups(Mutex<HashSet<String>>);
+
+/// Accepts a message in implicit mode. The first call per group logs a hint about explicit acknowledgement.
 fn accept(job: &Bound<'_, QueueMessage>) -> PyResult<()> {
     let held = &job.get().0;
     held.acknowledge(ShareRecordOutcome::Accept)?;
+
     let native = held.queue.get();
-    if !native.has_logged_hint.swap(true, Ordering::AcqRel) {
-        names::loops::advise.call(job.py(), (native.queue()?.config().group_id.as_str(),))?;
+    if native.has_logged_hint.swap(true, Ordering::AcqRel) {
+        return Ok(());
     }
-    Ok(())
+    let group_id = &native.queue()?.config().group_id;
+    if !runtime::local::<AdvisedGroups>()?.0.lock().insert(group_id.clone()) {
+        return Ok(());
+    }
+    let hint = format!(
+        "a loop in group {group_id} accepts each message when it advances, even if the message is unfinished. To \
+         accept only finished messages, create the queue with acknowledgement=\"explicit\", and process each message \
+         inside `with message:`"
+    );
+    log::now(job.py(), Level::Warning, &hint)
 }
 
 /// Handles an error in a destructor, which cannot raise. A `KeyboardInterrupt` is signaled again, and other errors are
@@ -212,15 +166,6 @@ fn handle_drop_error(py: Python<'_>, error: PyErr) {
     {
         error.write_unraisable(py, None);
     }
-}
-
-/// Returns the address of the calling Python code object, and the offset of its current instruction.
-fn caller(py: Python<'_>) -> PyResult<CallSite> {
-    static GET_FRAME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let frame = GET_FRAME.import(py, "sys", "_getframe")?.call0()?;
-    let code = frame.getattr(intern!(py, "f_code"))?;
-    let bytecode_offset = frame.getattr(intern!(py, "f_lasti"))?.extract()?;
-    Ok(CallSite { code_address: code.as_ptr().addr(), bytecode_offset })
 }
 
 /// Settles the last message when all of the loop's iterators have been dropped.
@@ -255,7 +200,9 @@ impl Drop for LoopEntry {
     fn drop(&mut self) {
         if self.is_shared {
             Python::try_attach(|py| {
-                if has_raised(py) { self.current().settle_last_message() } else { self.current().leave(py) }
+                if has_raised(py) {
+                    self.current().settle_last_message();
+                }
             });
             Python::try_attach(|py| self.current().end_span(py));
         }

@@ -76,7 +76,9 @@ impl AcquiredMessage {
                     ShareRecordOutcome::Release | ShareRecordOutcome::HandBack => "released",
                     ShareRecordOutcome::Reject => "rejected",
                 };
-                Err(errors::invalid(format!("the job was {outcome} already: a job can only be acknowledged once")))
+                Err(errors::invalid(format!(
+                    "the message was {outcome} already: a message can only be acknowledged once"
+                )))
             }
         }
     }
@@ -100,6 +102,18 @@ impl AcquiredMessage {
             }
         });
         Ok(())
+    }
+
+    /// Cancels a deferred release that has not happened yet, because the application has begun to work on the message.
+    fn cancel_deferred_release(&self) -> PyResult<()> {
+        if self.is_release_deferred.load(Ordering::Acquire) && self.queue.get().opened.get()?.reclaim(self.id) {
+            self.is_release_deferred.store(false, Ordering::Release);
+        }
+        Ok(())
+    }
+
+    pub(super) fn offset(&self) -> i64 {
+        self.id.offset()
     }
 
     pub(super) fn is_decided(&self) -> bool {
@@ -201,7 +215,11 @@ impl QueueMessage {
         self.0.acknowledge(ShareRecordOutcome::Accept)
     }
 
-    /// Return the message to the queue for redelivery to any member, including this one.
+    /// Return the message to the queue, which redelivers it after a backoff.
+    ///
+    /// The backoff starts at half a second, and doubles with each delivery, up to 30 seconds. Unless a
+    /// dead-letter topic receives it at the group's delivery limit, the message can be released any number
+    /// of times.
     ///
     /// Returns
     /// -------
@@ -258,8 +276,9 @@ impl QueueMessage {
         }
     }
 
-    fn __enter__(slf: Bound<'_, Self>) -> Bound<'_, Self> {
-        slf
+    fn __enter__(slf: Bound<'_, Self>) -> PyResult<Bound<'_, Self>> {
+        slf.get().0.cancel_deferred_release()?;
+        Ok(slf)
     }
 
     #[pyo3(signature = (_kind, error, _traceback, /))]

@@ -18,6 +18,7 @@ use strandline_python_runtime::call::Call;
 use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::kinds::TopicsArgument;
+use strandline_python_runtime::lost_records::Reporting;
 use strandline_python_runtime::tokens::PyTokenProvider;
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds};
 use strandline_python_source::brokers::UncleanStopError;
@@ -150,6 +151,7 @@ impl Client {
 
     fn closing(&self, py: Python<'_>, cause: CloseCause) -> PyResult<Call> {
         let source = self.source.get()?.clone();
+        let reporting = Reporting::of_close(py, cause)?;
         let callbacks = source.begin_close(py, cause)?;
 
         let closed = source.clone();
@@ -158,8 +160,7 @@ impl Client {
             source.release().await
         };
         let closing = Call::raw(closing, move |py, released: Result<(), UncleanStopError>| {
-            closed.end_close(py)?;
-            closed.raise_unsent()?;
+            closed.end_close(py, reporting)?;
             released.map_err(|error| errors::unclean_stop(error.0))?;
             Ok(py.None())
         });
@@ -203,7 +204,8 @@ impl Client {
 
     /// Close all producers and consumers created by this client.
     ///
-    /// Calling this method again has no effect.
+    /// Like `Producer.close`, this raises the failed sends that you have not checked. Calling this method again
+    /// has no effect.
     pub(crate) fn close(&self, py: Python<'_>) -> PyResult<()> {
         self.closing(py, CloseCause::Call)?.wait(py).map(drop)
     }

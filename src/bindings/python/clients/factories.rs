@@ -257,12 +257,13 @@ macro_rules! creates_clients {
             /// group_id : str, optional
             ///     Consumer group to join. The group divides the partitions among its members. Without a group, the
             ///     consumer reads every partition and commits no offsets.
-            /// start : {"earliest", "latest"}, default "latest"
+            /// start : {"earliest", "latest"}, optional
             ///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
-            ///     `auto.offset.reset`.
+            ///     `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
             /// stop_at_end : bool, default False
             ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+            ///     ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+            ///     has ended, the group's next run receives the loop's messages again.
             /// config : dict or path-like, optional
             ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             ///     path to a properties file.
@@ -328,8 +329,8 @@ macro_rules! creates_clients {
             ///     - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
             ///       `with message:` block. Advancing the loop past an unacknowledged message raises
             ///       `InvalidRequestError`.
-            ///     - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
-            ///       even if your code has not finished processing the message.
+            ///     - `"implicit"`: a message is also accepted when the loop advances, even if your code has not
+            ///       finished processing it. A loop that ends early, as with `break`, releases its last message.
             /// start : {"earliest", "latest"}, optional
             ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             ///     the group's existing setting, or `"earliest"` if it has none.
@@ -337,8 +338,9 @@ macro_rules! creates_clients {
             ///     Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             ///     hour ago.
             /// isolation_level : {"read_committed", "read_uncommitted"}, optional
-            ///     Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
-            ///     group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
+            ///     Pass `"read_uncommitted"` to receive the messages of open and aborted transactions. The value is
+            ///     saved in the group's configuration. Defaults to the group's existing setting, or
+            ///     `"read_committed"` if it has none.
             /// idle_timeout : float, str or timedelta, optional
             ///     Stop iterating or processing when no message arrives for this many seconds. By default, the
             ///     queue waits indefinitely.
@@ -413,8 +415,8 @@ macro_rules! creates_clients {
             ///     - `"explicit"`: a message is accepted only by `message.accept()` or at the end of a
             ///       `with message:` block. Advancing the loop past an unacknowledged message raises
             ///       `InvalidRequestError`.
-            ///     - `"implicit"`: a message is also accepted when the loop advances or exits with `break` or `return`,
-            ///       even if your code has not finished processing the message.
+            ///     - `"implicit"`: a message is also accepted when the loop advances, even if your code has not
+            ///       finished processing it. A loop that ends early, as with `break`, releases its last message.
             /// start : {"earliest", "latest"}, optional
             ///     Where a new group starts reading. The value is saved in the group's configuration. Defaults to
             ///     the group's existing setting, or `"earliest"` if it has none.
@@ -422,8 +424,9 @@ macro_rules! creates_clients {
             ///     Kafka's name for `start`. Also accepts a duration, such as `"by_duration:PT1H"` to start one
             ///     hour ago.
             /// isolation_level : {"read_committed", "read_uncommitted"}, optional
-            ///     Pass `"read_committed"` to skip the messages of aborted transactions. The value is saved as the
-            ///     group's `share.isolation.level`, which defaults to `"read_uncommitted"`.
+            ///     Pass `"read_uncommitted"` to receive the messages of open and aborted transactions. The value is
+            ///     saved in the group's configuration. Defaults to the group's existing setting, or
+            ///     `"read_committed"` if it has none.
             /// idle_timeout : float, str or timedelta, optional
             ///     Stop iterating or processing when no message arrives for this many seconds. By default, the
             ///     queue waits indefinitely.
@@ -565,12 +568,13 @@ macro_rules! creates_clients {
             /// group_id : str, optional
             ///     Consumer group to join. The group divides the partitions among its members. Without a group, the
             ///     consumer reads every partition and commits no offsets.
-            /// start : {"earliest", "latest"}, default "latest"
+            /// start : {"earliest", "latest"}, optional
             ///     Where to start in a partition that has no committed offset. Equivalent to Kafka's
-            ///     `auto.offset.reset`.
+            ///     `auto.offset.reset`. Defaults to `"earliest"` with a `group_id`, and to `"latest"` without one.
             /// stop_at_end : bool, default False
             ///     Stop iterating after the messages that existed when iteration began, instead of waiting for new
-            ///     ones. Pass `start="earliest"` too, or partitions without a committed offset return nothing.
+            ///     ones. Without a group, pass `start="earliest"` too. If the `with` block raises after the loop
+            ///     has ended, the group's next run receives the loop's messages again.
             /// config : dict or path-like, optional
             ///     Consumer configuration, as a dict of Kafka config names (`{"max.poll.records": 100}`) or the
             ///     path to a properties file.

@@ -39,6 +39,7 @@ use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::errors::local;
 use strandline_python_runtime::kinds::TopicsArgument;
+use strandline_python_runtime::lost_records::Reporting;
 use strandline_python_runtime::{ProcessLocal, arg, convert, errors, log, paths};
 use strandline_python_scan::batches::NativeBatch;
 use strandline_python_source::brokers::{LocalBrokers, UncleanStopError};
@@ -189,6 +190,7 @@ impl Cluster {
         let ClusterState { brokers, source } = self.inner.get()?;
         let brokers = brokers.clone();
         let source = source.clone();
+        let reporting = Reporting::of_close(py, cause)?;
         let callbacks = source.begin_close(py, cause)?;
 
         let closed_source = source.clone();
@@ -200,8 +202,8 @@ impl Cluster {
             }
         };
         let closing = Call::raw(closing, move |py, closed: Result<(), UncleanStopError>| match closed {
-            Ok(()) => closed_source.end_close(py).map(|()| py.None()),
-            Err(error) => Err(errors::unclean_stop(error.0)),
+            Ok(()) => closed_source.end_close(py, reporting).map(|()| py.None()),
+            Err(error) => closed_source.end_close(py, Reporting::Log).and(Err(errors::unclean_stop(error.0))),
         });
         Ok(closing.uncancellable().after_callbacks(callbacks))
     }

@@ -127,7 +127,8 @@ pub(super) async fn handle(
 
     // The first response of a session lists all of its partitions.
     let opened = if epoch == 0 { session.partitions.as_slice() } else { &[] };
-    ApiHandlerOutcome::Reply(respond(shares, context, &group_id, opened, deliveries, acknowledged))
+    let response = respond(shares, context, &group_id, opened, deliveries, acknowledged);
+    ApiHandlerOutcome::Reply(ShareFetchResponse { keeps_last_deliveries: request.dead_letter_delivery > 0, ..response })
 }
 
 fn acquire_limit(request: &ShareFetchRequest) -> ShareAcquireLimit {

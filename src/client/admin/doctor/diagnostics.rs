@@ -183,8 +183,6 @@ pub struct IdleConsumer {
     pub paused: BTreeSet<TopicPartition>,
     /// The partitions that started at the end of the log because `auto.offset.reset` is not set.
     pub began_at_end: BTreeSet<TopicPartition>,
-    /// Whether `isolation.level` is `read_committed`.
-    pub read_committed: bool,
 }
 
 impl ClusterDiagnostics {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_common::ids::{NodeId, TopicPartition};
 use strandline_common::random;
-use strandline_network::config::ConsumerConfig;
+use strandline_network::config::{ConsumerConfig, OffsetResetStrategy};
 use strandline_network::metadata::CachedBrokerMetadata;
 use strandline_network::{BrokerConnectionPurpose, MetadataRequestScope, NetworkClient};
 use strandline_protocol::messages::fetch::{
@@ -495,14 +495,11 @@ impl Fetcher {
             let mut failure = None;
             if error.code() == Some(ErrorCode::OFFSET_OUT_OF_RANGE) && requested.is_from_leader {
                 if partition.on_offset_out_of_range() {
-                    failure = partition.reset(self.config.offset_reset, self.network.connector().clock.now()).err();
-                    if failure.is_none() {
-                        let name = &requested.name;
-                        let offset = requested.params.fetch_offset;
-                        tracing::warn!(
-                            "offset {offset} is out of range for {name}: resuming according to auto.offset.reset"
-                        );
-                    }
+                    // By default, no consumer skips the records that remain after a gap.
+                    let is_default = self.config.offset_reset_is_default;
+                    let strategy = if is_default { OffsetResetStrategy::Earliest } else { self.config.offset_reset };
+                    partition.out_of_range_offset = Some(requested.params.fetch_offset);
+                    failure = partition.reset(strategy, self.network.connector().clock.now()).err();
                 }
             } else if !requested.is_from_leader {
                 // Fall back to the leader immediately, without backoff.

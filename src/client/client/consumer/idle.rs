@@ -19,7 +19,7 @@ use super::subscription::{AssignedPartition, ConsumerPosition};
 const IDLE_THRESHOLD: Duration = Duration::from_secs(10);
 
 /// The findings that explain why a consumer receives nothing. Others, such as replicas that are not in sync, do not.
-const PROBLEMS: [DiagnosticCode; 14] = [
+const PROBLEMS: [DiagnosticCode; 13] = [
     DiagnosticCode::BootstrapUnreachable,
     DiagnosticCode::TlsFailed,
     DiagnosticCode::LoginFailed,
@@ -28,7 +28,6 @@ const PROBLEMS: [DiagnosticCode; 14] = [
     DiagnosticCode::TopicMissing,
     DiagnosticCode::TopicDenied,
     DiagnosticCode::NoLeader,
-    DiagnosticCode::OpenTransaction,
     DiagnosticCode::GroupDenied,
     DiagnosticCode::NoCoordinator,
     DiagnosticCode::Rebalancing,
@@ -107,7 +106,7 @@ impl Consumer {
             return self.idle_tracker.has_received_record;
         }
         let has_records = partition.watermarks.log_start < partition.watermarks.high_watermark;
-        partition.lag(false) == Some(0) && !(has_records && self.has_skipped(partition))
+        partition.lag(self.config.read_committed) == Some(0) && !(has_records && self.has_skipped(partition))
     }
 
     /// Returns whether the consumer has never received a record and started at the end of `partition` because
@@ -144,7 +143,6 @@ impl Consumer {
             positions: assignment.iter().map(|partition| ((*partition.name).clone(), position(partition))).collect(),
             paused: names(&|partition| partition.is_paused && !self.idle_tracker.has_received_record),
             began_at_end: names(&|partition| self.has_skipped(partition)),
-            read_committed: self.config.read_committed,
         }
     }
 
@@ -182,7 +180,6 @@ impl Consumer {
 /// Returns whether a finding explains why the consumer receives nothing.
 fn explains_idleness(finding: &DiagnosticFinding, reader: &IdleConsumer) -> bool {
     match finding.code {
-        DiagnosticCode::OpenTransaction => reader.read_committed,
         DiagnosticCode::Paused | DiagnosticCode::BeganAtEnd => true,
         DiagnosticCode::IdleMembers => reader.positions.is_empty(),
         code => finding.severity == DiagnosticSeverity::Problem && PROBLEMS.contains(&code),

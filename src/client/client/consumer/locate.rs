@@ -201,7 +201,7 @@ impl Fetcher {
                         self.update_if_unchanged(&lookup, |partition| {
                             partition.on_position_found(listed.offset, listed.leader_epoch);
                             partition.is_looking_up_position = false;
-                            Ok(())
+                            self.finish_out_of_range_reset(partition)
                         });
                     }
                     Err(error) => {
@@ -222,6 +222,31 @@ impl Fetcher {
         if needs_refresh {
             self.refresh_assigned();
         }
+    }
+
+    /// Logs what a partition has missed, if its new position replaces an offset that was out of range.
+    fn finish_out_of_range_reset(&self, partition: &mut AssignedPartition) -> Result<()> {
+        let ConsumerPosition::At(position) = partition.position else { return Ok(()) };
+        let Some(offset) = partition.out_of_range_offset else { return Ok(()) };
+        let name = partition.name.clone();
+
+        if position > offset && partition.reset_strategy == Some(OffsetResetStrategy::Earliest) {
+            tracing::warn!(
+                "offsets {offset} to {} of {name} were deleted before they were read: resuming at the oldest record, \
+                 at offset {position}",
+                position - 1
+            );
+        } else if partition.reset_strategy != Some(self.config.offset_reset) {
+            // There is no gap: the offset is past the end, which is where a consumer without a group starts.
+            return partition.reset(self.config.offset_reset, self.network.connector().clock.now());
+        } else {
+            tracing::warn!(
+                "offset {offset} is out of range for {name}: resuming at offset {position}, according to \
+                 auto.offset.reset"
+            );
+        }
+        partition.out_of_range_offset = None;
+        Ok(())
     }
 
     /// Checks with each leader that its log still contains the records that were read.

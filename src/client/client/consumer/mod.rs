@@ -59,6 +59,7 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 
 use self::whole_topics::WholeTopic;
+use crate::open_transactions::{self, BlockedPartitions, OpenTransactionWatch};
 use crate::{ClientError, ConnectionFactory, Result};
 
 pub use batch::FetchedBatch;
@@ -70,6 +71,9 @@ pub use metrics::{ConsumerMetrics, ReadAhead};
 use rebalance::ConsumerPollGuard;
 use subscription::{Assignment, ConsumerPosition};
 use topics::{Subscription, TopicPattern};
+
+/// How often polls check for partitions that an open transaction blocks.
+const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A change to a consumer's assignment.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -119,6 +123,9 @@ pub struct Consumer {
     /// Held by the commit in progress, so that an older commit cannot arrive after a newer one.
     commit_lock: Arc<tokio::sync::Mutex<commit::CommitMetadata>>,
     idle_tracker: ConsumerIdleTracker,
+    transaction_watch: OpenTransactionWatch,
+    /// The monotonic time at which a poll next checks for open transactions.
+    next_transaction_check: Duration,
     /// The task that [`Consumer::track_lag`] has started.
     lag_tracker: Option<JoinHandle<()>>,
     is_closed: bool,
@@ -174,6 +181,8 @@ impl Consumer {
             next_commit_at,
             commit_lock: Arc::default(),
             idle_tracker: ConsumerIdleTracker::default(),
+            transaction_watch: OpenTransactionWatch::default(),
+            next_transaction_check: Duration::ZERO,
             lag_tracker: None,
             is_closed: false,
             config,
@@ -350,6 +359,7 @@ impl Consumer {
                 self.fetcher.metrics.record_poll();
                 self.auto_commit();
                 self.assign_new_partitions();
+                self.check_open_transactions();
                 if self.subscription.is_shared() {
                     let events = self.advance_membership()?;
                     if !events.is_empty() {
@@ -383,6 +393,26 @@ impl Consumer {
                 self.check_open()?;
             }
         })
+    }
+
+    /// Logs the open transactions that have blocked a partition for a while.
+    fn check_open_transactions(&mut self) {
+        let now = self.now();
+        if !self.config.read_committed || now < self.next_transaction_check {
+            return;
+        }
+        self.next_transaction_check = now + TRANSACTION_CHECK_INTERVAL;
+
+        let mut blocked = BlockedPartitions::new();
+        for partition in self.assignment.lock().iter() {
+            if let Some(offset) = partition.blocked_offset() {
+                blocked.insert(TopicPartition::clone(&partition.name), offset);
+            }
+        }
+        let due = self.transaction_watch.observe(blocked, now);
+        if !due.is_empty() {
+            self.network.spawn(open_transactions::warn(self.network.clone(), due));
+        }
     }
 
     /// Takes buffered records, or a pending error. Records that precede a corrupt batch are returned before its error.

@@ -53,6 +53,8 @@ pub(super) struct AssignedPartition {
     pub(super) is_throttled: bool,
     /// The `auto.offset.reset` strategy that set the position, if the committed offset was missing or out of range.
     pub(super) reset_strategy: Option<OffsetResetStrategy>,
+    /// The offset that was out of range, until the position that replaces it is known.
+    pub(super) out_of_range_offset: Option<Offset>,
     /// The next offset to fetch: the position, or ahead of it.
     pub(super) fetch_offset: Offset,
     pub(super) is_fetching: bool,
@@ -136,6 +138,7 @@ impl Assignment {
             is_paused: false,
             is_throttled: false,
             reset_strategy: None,
+            out_of_range_offset: None,
             fetch_offset: -1,
             is_fetching: false,
             is_looking_up_position: false,
@@ -245,6 +248,7 @@ impl Assignment {
 
         partition.preferred_replica = None;
         partition.reset_strategy = None;
+        partition.out_of_range_offset = None;
         partition.failures = 0;
         partition.not_before = Duration::ZERO;
         partition.decompression_failures = 0;
@@ -445,6 +449,13 @@ impl AssignedPartition {
             ConsumerPosition::At(offset) if end >= 0 => Some((end - offset).max(0)),
             _ => None,
         }
+    }
+
+    /// Returns the last stable offset, if the caller has reached it and an open transaction hides later records.
+    pub(super) fn blocked_offset(&self) -> Option<Offset> {
+        let Watermarks { last_stable, high_watermark, .. } = self.watermarks;
+        let is_blocked = !self.is_paused && self.lag(true) == Some(0) && last_stable < high_watermark;
+        is_blocked.then_some(last_stable)
     }
 
     /// Applies `auto.offset.reset`, because there is no committed offset, or it is out of range.

@@ -402,7 +402,8 @@ async fn a_removed_member_loses_its_partitions_and_rejoins() {
     let broker = FakeBroker::new(1);
     let state = serve(&broker, logs(&[(0, 8)]));
     let (connector, clock) = connector(&broker);
-    let mut consumer = consumer(&connector, &[("group.id", "g"), ("enable.auto.commit", "false")]);
+    let mut consumer =
+        consumer(&connector, &[("group.id", "g"), ("enable.auto.commit", "false"), ("auto.offset.reset", "latest")]);
     consumer.subscribe(["t"]).unwrap();
     poll(&clock, &mut consumer).await;
     state.lock().heartbeat.push(ErrorCode::UNKNOWN_MEMBER_ID);

@@ -231,7 +231,7 @@ pub const HANDLER: &[ClientMetric<HandlerSnapshot>] = table! {
             => Count(handlers.running);
         "handler-running-seconds" "Age of the oldest handler call in progress, or 0 if there is none."
             => Measure(handlers.longest_running.as_secs_f64());
-        "handler-paused-seconds" "Time since a `pause_on` error paused the workers, or 0 if they are not paused."
+        "handler-paused-seconds" "Time since an outage paused the workers, or 0 if they are not paused."
             => Measure(handlers.paused_for.as_secs_f64());
         "dead-letter-total" "Messages written to the dead-letter topic."
             => Count(handlers.totals.dead_letters);

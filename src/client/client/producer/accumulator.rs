@@ -356,7 +356,7 @@ impl RecordAccumulator {
     pub(crate) fn record_failure(&self, batch: Arc<BatchDeliveryHandle>) {
         self.counters.lock().records_failed += u64::from(batch.record_count());
         let mut failures = self.failures.lock();
-        if failures.is_empty() {
+        if failures.due_at().is_none() {
             // The sender has to schedule the report.
             self.sender_wakeup.notify_one();
         }

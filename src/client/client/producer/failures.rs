@@ -1,7 +1,8 @@
-//! Logs failed records whose errors the application has not observed.
+//! Tracks failed records whose errors the application has not observed.
 //!
 //! The application has [`OBSERVATION_WINDOW`] to check a delivery. After that, the sender logs the failure, at most
-//! once per [`LOG_INTERVAL`], with one line per topic and error code. No record is reported twice.
+//! once per [`LOG_INTERVAL`], with one line per topic and error code. No record is logged twice. A logged
+//! failure is kept until the application observes it, or until [`UnreportedSendFailures::take_all`] returns it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,9 +19,6 @@ pub const OBSERVATION_WINDOW: Duration = Duration::from_secs(1);
 const BURST: Duration = Duration::from_millis(500);
 /// The minimum time between two periodic reports.
 const LOG_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum number of bulk send summaries logged per `SUMMARY_WINDOW`.
-const MAX_SUMMARIES: usize = 5;
-const SUMMARY_WINDOW: Duration = Duration::from_secs(60);
 
 /// Records of one topic that failed with the same kind of error.
 #[derive(Debug, Clone)]
@@ -53,25 +51,48 @@ struct FailedBatch {
 #[derive(Debug, Default)]
 pub struct UnreportedSendFailures {
     /// Oldest first.
-    batches: Vec<FailedBatch>,
+    unlogged: Vec<FailedBatch>,
+    /// The logged batches whose errors the application can still observe.
+    logged: Vec<Arc<BatchDeliveryHandle>>,
+    /// The logged failures whose delivery futures were all dropped. Only their counts are kept, to bound the memory.
+    abandoned: FailureCounts,
     not_before: Duration,
-    /// When recent summaries were logged.
-    summary_times: Vec<Duration>,
+}
+
+/// The numbers of unobserved failures, by topic and kind of error.
+#[derive(Debug, Default)]
+struct FailureCounts(BTreeMap<Arc<str>, Vec<TopicSendFailureSummary>>);
+
+impl FailureCounts {
+    fn add(&mut self, batch: &BatchDeliveryHandle) {
+        batch.for_each_unobserved(|topic, error| {
+            let error = error.root_cause();
+            let groups = self.0.entry(topic.clone()).or_default();
+            match groups.iter_mut().find(|group| is_same_kind(&group.error, error)) {
+                Some(group) => group.count += 1,
+                None => groups.push(TopicSendFailureSummary { topic: topic.clone(), count: 1, error: error.clone() }),
+            }
+        });
+    }
+
+    fn into_summaries(self) -> Vec<TopicSendFailureSummary> {
+        self.0.into_values().flatten().collect()
+    }
 }
 
 impl UnreportedSendFailures {
     pub(super) fn push(&mut self, now: Duration, batch: Arc<BatchDeliveryHandle>) {
-        self.batches.push(FailedBatch { failed_at: now, delivery: batch });
+        self.unlogged.push(FailedBatch { failed_at: now, delivery: batch });
     }
 
     /// Returns whether there is nothing left to report.
     pub fn is_empty(&self) -> bool {
-        self.batches.is_empty()
+        self.unlogged.is_empty() && self.logged.is_empty() && self.abandoned.0.is_empty()
     }
 
     /// Returns when the next periodic report is due.
     pub(super) fn due_at(&self) -> Option<Duration> {
-        let failed_at = self.batches.first()?.failed_at;
+        let failed_at = self.unlogged.first()?.failed_at;
         Some(self.not_before.max(failed_at + OBSERVATION_WINDOW + BURST))
     }
 
@@ -81,55 +102,43 @@ impl UnreportedSendFailures {
             return Vec::new();
         }
         self.not_before = now + LOG_INTERVAL;
-        self.take(|failed_at, _| failed_at + OBSERVATION_WINDOW <= now)
+        self.mark_logged(|failed_at| failed_at + OBSERVATION_WINDOW <= now)
     }
 
-    /// Returns whether a bulk send may log a summary. Otherwise it must leave its failures to the periodic report.
-    pub fn allow_summary(&mut self, now: Duration) -> bool {
-        self.summary_times.retain(|logged_at| now < *logged_at + SUMMARY_WINDOW);
-        let is_allowed = self.summary_times.len() < MAX_SUMMARIES;
-        if is_allowed {
-            self.summary_times.push(now);
-        }
-        is_allowed
+    /// Returns the unobserved failures that have not been logged, for the caller to log.
+    pub fn take_unlogged(&mut self) -> Vec<TopicSendFailureSummary> {
+        self.mark_logged(|_| true)
     }
 
-    /// Takes all unobserved failures.
+    /// Takes all unobserved failures, including those that were logged.
     pub fn take_all(&mut self) -> Vec<TopicSendFailureSummary> {
-        self.take(|_, _| true)
-    }
-
-    /// Takes the failures that the application can never observe, because it has dropped their delivery futures.
-    pub fn take_abandoned(&mut self) -> Vec<TopicSendFailureSummary> {
-        self.take(|_, batch| Arc::strong_count(batch) == 1)
-    }
-
-    /// Removes the failed batches that `select` accepts, and counts the errors that the application has not observed,
-    /// by topic and kind.
-    fn take(&mut self, select: impl Fn(Duration, &Arc<BatchDeliveryHandle>) -> bool) -> Vec<TopicSendFailureSummary> {
-        let mut by_topic: BTreeMap<Arc<str>, Vec<TopicSendFailureSummary>> = BTreeMap::new();
-        // A batch is pushed just before its result is set, so it may not be done yet.
-        let selected =
-            self.batches.extract_if(.., |batch| select(batch.failed_at, &batch.delivery) && batch.delivery.is_done());
-        for batch in selected {
-            batch.delivery.for_each_unobserved(|topic, error| {
-                let error = error.root_cause();
-                let groups = by_topic.entry(topic.clone()).or_default();
-                match groups.iter_mut().find(|group| is_same_kind(&group.error, error)) {
-                    Some(group) => group.count += 1,
-                    None => {
-                        groups.push(TopicSendFailureSummary { topic: topic.clone(), count: 1, error: error.clone() })
-                    }
-                }
-            });
+        self.take_unlogged();
+        let mut counts = std::mem::take(&mut self.abandoned);
+        for batch in self.logged.drain(..) {
+            counts.add(&batch);
         }
-        by_topic.into_values().flatten().collect()
+        counts.into_summaries()
+    }
+
+    /// Marks the batches whose time of failure `select` accepts as logged, and returns their unobserved failures.
+    fn mark_logged(&mut self, select: impl Fn(Duration) -> bool) -> Vec<TopicSendFailureSummary> {
+        let mut counts = FailureCounts::default();
+        // A batch is pushed just before its result is set, so it may not be done yet.
+        for batch in self.unlogged.extract_if(.., |batch| select(batch.failed_at) && batch.delivery.is_done()) {
+            counts.add(&batch.delivery);
+            self.logged.push(batch.delivery);
+        }
+
+        for batch in self.logged.extract_if(.., |batch| Arc::strong_count(batch) == 1) {
+            self.abandoned.add(&batch);
+        }
+        counts.into_summaries()
     }
 }
 
 impl Drop for UnreportedSendFailures {
     fn drop(&mut self) {
-        log(self.take_all());
+        log(self.take_unlogged());
     }
 }
 
@@ -169,8 +178,21 @@ mod tests {
         batch.delivery(1, 0).result();
         batch.delivery(1, 0).result();
         batch.delivery(2, 0).peek();
-        assert!(failures.take_abandoned().is_empty());
         assert_eq!(counts(&failures.take_all()), [("a", 4)]);
+        assert!(failures.is_empty());
+    }
+
+    #[test]
+    fn logged_failure_is_kept_until_it_is_observed_or_taken() {
+        let mut failures = UnreportedSendFailures::default();
+        let held = failed_batch("a", 2, ErrorCode::INVALID_RECORD);
+        failures.push(Duration::ZERO, held.clone());
+        failures.push(Duration::ZERO, failed_batch("b", 3, ErrorCode::INVALID_RECORD));
+        assert_eq!(counts(&failures.take_unlogged()), [("a", 2), ("b", 3)]);
+        assert!(failures.take_unlogged().is_empty());
+
+        held.delivery(0, 0).result();
+        assert_eq!(counts(&failures.take_all()), [("a", 1), ("b", 3)]);
         assert!(failures.is_empty());
     }
 

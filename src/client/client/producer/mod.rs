@@ -445,7 +445,7 @@ impl Producer {
         batch
     }
 
-    /// Locks the failures that have not been logged yet, so that the caller can report them early.
+    /// Locks the failures that the application has not observed, so that the caller can report them.
     pub fn failures(&self) -> MutexGuard<'_, UnreportedSendFailures> {
         self.accumulator.failures.lock()
     }

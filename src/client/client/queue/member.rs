@@ -181,8 +181,11 @@ impl ShareConsumerInner {
             if !member.is_group_configured {
                 // An older cluster rejects the group's configs with an error that hides the cause.
                 self.network.any_connection().await?.version(ApiKey::ShareGroupHeartbeat)?;
-                let limit = start::prepare_group(&self.network, &self.config).await?;
-                self.state.lock().delivery_limit = limit;
+                let configs = start::prepare_group(&self.network, &self.config).await?;
+                let mut state = self.state.lock();
+                state.delivery_limit.configured = configs.delivery_limit;
+                state.delivery_limit.has_group_dead_letters = configs.has_dead_letters;
+                state.reads_committed = configs.reads_committed;
                 member.is_group_configured = true;
             }
         }

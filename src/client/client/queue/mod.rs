@@ -10,14 +10,19 @@
 //! | `reader` | the task that fetches from and acknowledges to one broker |
 //! | `session` | I/O-free share session state, which builds the reader's requests |
 //! | `locks` | I/O-free state for this member's record locks |
+//! | `releases` | I/O-free state for the backoff of released records |
+//! | `delivery_limit` | the rules that keep the group's delivery limit from dropping a record |
 //! | `demand` | I/O-free state that decides how many records to prefetch |
 //! | `stalls` | the task that warns when a slow job stalls its partition |
+//! | `blocked` | the task that warns when an open transaction holds back the queue |
 //! | [`redrive`] | sending dead letters back to their topics |
 //! | `other_readers` | the warning that other groups receive those records too |
 //!
 //! A broker locks each record (a "job") for one member, and redelivers it to another member if it is not acknowledged
 //! in time. The locks of long-running jobs are renewed automatically.
 
+mod blocked;
+mod delivery_limit;
 mod demand;
 mod locks;
 mod member;
@@ -25,6 +30,7 @@ mod other_readers;
 mod reader;
 mod records;
 pub mod redrive;
+mod releases;
 mod session;
 mod stalls;
 mod start;
@@ -68,7 +74,8 @@ pub struct ShareConsumerConfig {
     /// The `share.auto.offset.reset` value to set on the group. If `None`, the group keeps its current value, or gets
     /// `earliest` if it has none.
     pub start: Option<String>,
-    /// The `share.isolation.level` value to set on the group. If `None`, the group keeps its current value.
+    /// The `share.isolation.level` value to set on the group. If `None`, the group keeps its current value, or gets
+    /// `read_committed` if it has none.
     pub isolation_level: Option<String>,
     /// The maximum number of prefetched records.
     pub max_records: usize,
@@ -98,7 +105,7 @@ impl ShareConsumerConfig {
 pub enum ShareRecordOutcome {
     /// The job succeeded.
     Accept,
-    /// The job may be retried by any member.
+    /// The job is redelivered after a backoff, however often it has been released.
     Release,
     /// The job cannot be processed, and the group does not redeliver it.
     Reject,
@@ -119,18 +126,25 @@ pub struct ShareConsumerRecord {
     /// Whether the record has used half of its delivery attempts. It may be crashing members, so it should be processed
     /// in isolation.
     pub is_suspect: bool,
-    /// Whether this is the last delivery attempt. If the record is released or its member crashes, it is not
-    /// redelivered, except as described in [`ShareConsumer::keep_last_deliveries`].
+    /// Whether this is the last delivery attempt. If the record's member crashes, the record is not redelivered,
+    /// except as described in [`ShareConsumer::keep_last_deliveries`].
     pub is_last_delivery: bool,
     /// The job's id in this queue.
     pub id: ShareConsumerRecordId,
 }
 
 /// The id of a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareConsumerRecordId {
     partition: PartitionId,
     offset: Offset,
+}
+
+impl ShareConsumerRecordId {
+    /// Returns the record's offset.
+    pub fn offset(self) -> Offset {
+        self.offset
+    }
 }
 
 /// The result of waiting for a job.
@@ -256,7 +270,7 @@ impl ShareConsumer {
     /// Declares that the caller writes every job on its last delivery to a dead-letter topic instead of processing it.
     /// Strandline brokers then repeat that delivery until the caller has acknowledged the job.
     pub fn keep_last_deliveries(&self) {
-        self.inner.state.lock().has_dead_letters = true;
+        self.inner.state.lock().delivery_limit.has_member_dead_letters = true;
     }
 
     /// Declares that the caller processes `records` jobs at a time, so that one fetch can fill a batch.
@@ -286,7 +300,8 @@ impl ShareConsumer {
     /// joins the group.
     ///
     /// # Errors
-    /// Fails if the group or its topics cannot be read. The queue is then unusable.
+    /// Fails if the group or its topics cannot be read, or if the delivery limit is about to drop a record. The queue
+    /// then returns no more jobs.
     pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ShareConsumerPollStatus>> {
         Box::pin(async move {
             let inner = &*self.inner;
@@ -300,7 +315,7 @@ impl ShareConsumer {
 
                 let idle_deadline = {
                     let mut state = inner.state.lock();
-                    if let Some(error) = &state.fatal_error {
+                    if let Some(error) = state.fatal_error.as_ref().or(state.delivery_limit_error.as_ref()) {
                         return Err(error.clone());
                     }
                     if state.is_closing || state.is_stopped {
@@ -347,8 +362,7 @@ impl ShareConsumer {
     pub fn acknowledge(&self, job: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
-            let is_in_time = state.locks.acknowledge(job.partition, job.offset, decision.into());
-            state.suspects.remove(&job);
+            let is_in_time = state.acknowledge(job, decision, self.inner.network.connector().clock.monotonic());
             // Do not count the job as late if closing the queue has already released it.
             state.counts.late +=
                 u64::from(!is_in_time && !state.is_closing && decision != ShareRecordOutcome::HandBack);
@@ -403,6 +417,7 @@ impl ShareConsumer {
         {
             let mut state = self.inner.state.lock();
             state.is_closing = true;
+            state.end_backoffs(self.inner.network.connector().clock.monotonic());
             state.locks.hand_back_all();
         }
         self.inner.record_arrived.notify_waiters();

@@ -145,6 +145,10 @@ impl ShareReader {
 
         let mut state = inner.state.lock();
         let hand_back_at = state.hand_back_expired(now);
+        let backoff_end = state.end_backoffs(now);
+        if !state.released.redeliveries.is_empty() {
+            inner.record_arrived.notify_waiters();
+        }
         let is_done = state.is_closing_or_failed() || (partitions.is_empty() && !state.locks.has_locks_on(node));
         if is_done && !self.session.is_open() {
             return Ok(ShareReaderStep::Exit);
@@ -177,7 +181,7 @@ impl ShareReader {
         {
             state.first_fetch_at.get_or_insert(now);
             let mut request = self.session.fetch(partitions, limits, &inner.config);
-            request.dead_letter_delivery = state.dead_letter_delivery();
+            request.dead_letter_delivery = state.delivery_limit.unprocessed_delivery();
             let reply = self.connection.start(&request, self.fetch_version)?;
             self.fetch_request = Some(Box::pin(reply.wait(self.timeout)));
             self.is_fetch_superseded = false;
@@ -198,7 +202,7 @@ impl ShareReader {
         }
         let can_renew = supports_renewal && self.acknowledge_request.is_none();
         let renew_at = if can_renew { state.locks.next_renewal(node) } else { None };
-        Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(hand_back_at).min()))
+        Ok(ShareReaderStep::Wait(renew_at.into_iter().chain(hand_back_at).chain(backoff_end).min()))
     }
 }
 
@@ -304,6 +308,7 @@ impl ShareConsumerInner {
             return Err(ClientError::with_message(response.error_code, context, response.error_message.as_deref()));
         }
 
+        self.state.lock().delivery_limit.keeps_last_deliveries = response.keeps_last_deliveries;
         let lock_duration = Duration::from_millis(u64::try_from(response.acquisition_lock_timeout_ms).unwrap_or(0));
         let view = self.network.view();
         let mut has_records = false;

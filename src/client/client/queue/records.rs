@@ -1,6 +1,6 @@
 //! Acquired records that wait for a caller. Records beyond the decompression budget wait in compressed form.
 
-use strandline_common::ids::Offset;
+use strandline_common::ids::{Offset, TopicPartition};
 
 use crate::consumer::FetchedBatch;
 use crate::consumer::batch::DeflatedBatch;
@@ -24,10 +24,10 @@ impl WaitingRecords {
         self.len() == 0
     }
 
-    pub(super) fn partition_index(&self) -> i32 {
+    pub(super) fn partition(&self) -> &TopicPartition {
         match self {
-            WaitingRecords::Ready(batch) => batch.partition().partition,
-            WaitingRecords::Deflated(batch) => batch.partition().partition,
+            WaitingRecords::Ready(batch) => batch.partition(),
+            WaitingRecords::Deflated(batch) => batch.partition(),
         }
     }
 

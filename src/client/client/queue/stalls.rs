@@ -8,18 +8,20 @@ use strandline_admin::Admin;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::NetworkClient;
 
-use super::{PartitionId, ShareConsumerInner};
+use super::{PartitionId, ShareConsumerInner, blocked};
 
 /// The interval between checks. The brokers are queried only about jobs that were locked at two consecutive checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Watches for stalls until the member has left its group, or the queue is dropped.
+/// Watches for stalls and open transactions until the member has left its group, or the queue is dropped.
 pub(super) fn start(inner: &Arc<ShareConsumerInner>) {
     let watching = watch(Arc::downgrade(inner), inner.network.clone(), inner.config.group_id.clone());
+    let watching_transactions = blocked::watch(Arc::downgrade(inner), inner.network.clone());
     let mut has_left = inner.has_left.subscribe();
     inner.network.spawn(async move {
         tokio::select! {
             () = watching => {}
+            () = watching_transactions => {}
             // An error means that the queue was dropped.
             _ = has_left.changed() => {}
         }

@@ -1,6 +1,6 @@
 //! Sets the start position of a new share group. A queue should process the jobs that predate its first worker, but
 //! Kafka's share groups start at the end of their topics. The start position is a group config, so it is set before the
-//! first member joins. So is the isolation level.
+//! first member joins. So is the isolation level, because Kafka's share groups deliver aborted records.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +22,10 @@ const START: &str = "share.auto.offset.reset";
 const ISOLATION_LEVEL: &str = "share.isolation.level";
 /// The group config that limits the number of deliveries.
 const LIMIT: &str = "share.delivery.count.limit";
+/// The group config that names the topic to which the broker copies abandoned records.
+const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+/// The isolation level for a group that has none configured.
+const READ_COMMITTED: &str = "read_committed";
 /// The start position for a group that has none configured.
 const DEFAULT_START: &str = "earliest";
 /// Kafka's config source code for a value that is set on the group itself.
@@ -35,31 +39,42 @@ const PAUSE: Duration = Duration::from_millis(10);
 /// A group config and its new value.
 type GroupSetting<'a> = (&'static str, &'a str);
 
-/// Sets the group's start position and isolation level if necessary. Returns the group's delivery count limit, or 0 if
-/// it is unknown.
-pub(super) async fn prepare_group(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<i16> {
+/// The group configs that a member needs to know.
+#[derive(Debug, Default)]
+pub(super) struct GroupConfigs {
+    /// The delivery count limit, or 0 if it is unknown.
+    pub(super) delivery_limit: i16,
+    pub(super) has_dead_letters: bool,
+    pub(super) reads_committed: bool,
+    /// Whether the group had to be changed for a setting that the caller gave, rather than for a default.
+    lacks_explicit_setting: bool,
+}
+
+/// Sets the group's start position and isolation level if necessary.
+pub(super) async fn prepare_group(network: &Arc<NetworkClient>, config: &ShareConsumerConfig) -> Result<GroupConfigs> {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
-    let has_explicit_setting = config.start.is_some() || config.isolation_level.is_some();
-    let mut limit = 0;
-    match set_group_configs(&admin, config, &mut limit).await {
+    let lacks_explicit_setting = config.start.is_some() || config.isolation_level.is_some();
+    let mut known = GroupConfigs { lacks_explicit_setting, ..GroupConfigs::default() };
+    match set_group_configs(&admin, config, &mut known).await {
         Ok(changed) if changed.is_empty() => {}
         Ok(changed) => wait_for_propagation(network, config, &changed).await,
-        Err(error) if has_explicit_setting || error.retriable() => return Err(error),
+        Err(error) if known.lacks_explicit_setting || error.retriable() => return Err(error),
         Err(error) => {
             tracing::warn!(
-                "group {} may begin at the end of its topics, because its config {START} cannot be set: {error}",
+                "group {} may begin at the end of its topics and receive aborted records, because its configs {START} \
+                 and {ISOLATION_LEVEL} cannot be set: {error}",
                 config.group_id
             );
         }
     }
-    Ok(limit)
+    Ok(known)
 }
 
-/// Changes the group's configs if necessary, and stores the delivery count limit in `limit`. Returns the changes.
+/// Changes the group's configs if necessary, and returns the changes. Fills in `known` even if they cannot be changed.
 async fn set_group_configs<'a>(
     admin: &Admin,
     config: &'a ShareConsumerConfig,
-    limit: &mut i16,
+    known: &mut GroupConfigs,
 ) -> Result<Vec<GroupSetting<'a>>> {
     let group = ConfigResource::Group(config.group_id.clone());
     let mut entries = Vec::new();
@@ -69,12 +84,20 @@ async fn set_group_configs<'a>(
 
     let entry = |name: &str| entries.iter().find(|entry: &&ConfigEntry| entry.name == name);
     let value = |name: &str| entry(name).and_then(|entry| entry.value.as_deref());
-    *limit = value(LIMIT).and_then(|value| value.parse().ok()).unwrap_or(0);
+    known.delivery_limit = value(LIMIT).and_then(|value| value.parse().ok()).unwrap_or(0);
+    known.has_dead_letters = value(DEAD_LETTER_TOPIC).is_some_and(|topic| !topic.is_empty());
+    known.reads_committed = value(ISOLATION_LEVEL) == Some(READ_COMMITTED);
 
-    let has_start = entry(START).is_some_and(|entry| entry.source == GROUP_CONFIG_SOURCE);
-    let default_start = if has_start { None } else { Some(DEFAULT_START) };
-    let wanted =
-        [(START, config.start.as_deref().or(default_start)), (ISOLATION_LEVEL, config.isolation_level.as_deref())];
+    let differs = |name: &str, given: &Option<String>| given.is_some() && value(name) != given.as_deref();
+    known.lacks_explicit_setting = differs(START, &config.start) || differs(ISOLATION_LEVEL, &config.isolation_level);
+
+    let unless_set = |name: &str, default: &'static str| {
+        let is_set = entry(name).is_some_and(|entry| entry.source == GROUP_CONFIG_SOURCE);
+        if is_set { None } else { Some(default) }
+    };
+    let start = config.start.as_deref().or(unless_set(START, DEFAULT_START));
+    let isolation_level = config.isolation_level.as_deref().or(unless_set(ISOLATION_LEVEL, READ_COMMITTED));
+    let wanted = [(START, start), (ISOLATION_LEVEL, isolation_level)];
     let mut settings: Vec<GroupSetting<'a>> =
         wanted.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
     settings.retain(|(name, wanted)| value(name) != Some(wanted));
@@ -85,6 +108,9 @@ async fn set_group_configs<'a>(
     let changes = settings.iter().map(|(name, value)| ConfigChange::Set((*name).to_owned(), (*value).to_owned()));
     for (_, altered) in admin.alter_configs(&[(group, changes.collect())]).await? {
         altered?;
+    }
+    if let Some(level) = isolation_level {
+        known.reads_committed = level == READ_COMMITTED;
     }
     Ok(settings)
 }

@@ -15,12 +15,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_common::ids::{NodeId, Uuid};
+use strandline_protocol::ErrorCode;
 use tokio::task::JoinHandle;
 
+use super::delivery_limit::DeliveryLimit;
 use super::demand::{ShareFetchDemand, ShareFetchRequestLimits};
 use super::locks::{AcknowledgeType, AcquisitionLocks};
 use super::records::WaitingRecords;
-use super::{PartitionId, ShareConsumerRecord, ShareConsumerRecordId, ShareRecordOutcomeCounts};
+use super::releases::ReleasedRecords;
+use super::{PartitionId, ShareConsumerRecord, ShareConsumerRecordId, ShareRecordOutcome, ShareRecordOutcomeCounts};
 use crate::ClientError;
 use crate::consumer::batch::DECOMPRESSED_BUDGET;
 
@@ -30,8 +33,6 @@ const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
 const PREFETCH_BUDGET: usize = 16 << 20;
 /// The maximum time a suspect is held back while waiting for slow brokers to respond.
 const ISOLATION_TIMEOUT: Duration = Duration::from_millis(750);
-/// Kafka's default of `share.delivery.count.limit`, for a group whose configs cannot be read.
-const DEFAULT_LIMIT: i16 = 5;
 
 #[derive(Debug, Default)]
 pub(super) struct ShareConsumerState {
@@ -51,10 +52,13 @@ pub(super) struct ShareConsumerState {
     pub(super) fetching_brokers: BTreeSet<NodeId>,
     /// The brokers with an acknowledgement in flight.
     pub(super) acknowledging_brokers: BTreeSet<NodeId>,
-    /// The group's delivery count limit; 0 until it is known.
-    pub(super) delivery_limit: i16,
-    /// Whether the caller writes jobs on their last delivery to a dead-letter topic.
-    pub(super) has_dead_letters: bool,
+    pub(super) delivery_limit: DeliveryLimit,
+    /// Names the record that is about to reach the delivery limit. No more jobs are returned, but those that were taken
+    /// can still be acknowledged.
+    pub(super) delivery_limit_error: Option<ClientError>,
+    pub(super) released: ReleasedRecords,
+    /// Whether the group is known to read only committed records.
+    pub(super) reads_committed: bool,
     /// When the first fetch was sent. Cleared when the member leaves its group or unsubscribes.
     pub(super) first_fetch_at: Option<Duration>,
     /// When a caller last took a job or stopped waiting for one.
@@ -78,18 +82,23 @@ pub(super) struct PrefetchedShareRecords {
     pub(super) acquired_at: Duration,
 }
 
+impl PrefetchedShareRecords {
+    fn delivery_limit_error(&self) -> ClientError {
+        let offset = self.records.offsets().first().copied().unwrap_or_default();
+        let message = format!(
+            "the message was delivered {} times without being acknowledged, so it may be crashing its workers. The \
+             queue has stopped, because the group would discard it at its delivery limit: call process() with \
+             dead_letter= to set the message aside, or raise the group's share.delivery.count.limit to try it again",
+            self.delivery_count - 1
+        );
+        let context = format!("{} at offset {offset}", self.records.partition());
+        ClientError::with_message(ErrorCode::INVALID_RECORD_STATE, context, Some(&message))
+    }
+}
+
 impl ShareConsumerState {
-    fn effective_delivery_limit(&self) -> i16 {
-        if self.delivery_limit > 0 { self.delivery_limit } else { DEFAULT_LIMIT }
-    }
-
-    /// Returns the delivery count at which the caller dead-letters a job, or 0 if it has no dead-letter topic.
-    pub(super) fn dead_letter_delivery(&self) -> i16 {
-        if self.has_dead_letters { self.effective_delivery_limit() } else { 0 }
-    }
-
     fn is_suspect(&self, deliveries: i16) -> bool {
-        deliveries >= ((self.effective_delivery_limit() + 1) / 2).max(2)
+        deliveries >= ((self.delivery_limit.effective() + 1) / 2).max(2)
     }
 
     /// Returns whether the next record is a suspect.
@@ -116,6 +125,10 @@ impl ShareConsumerState {
     /// Adds the records of a response.
     pub(super) fn add(&mut self, records: impl IntoIterator<Item = PrefetchedShareRecords>) {
         for ready in records {
+            if self.delivery_limit.must_stop_at(ready.delivery_count) {
+                self.delivery_limit_error.get_or_insert_with(|| ready.delivery_limit_error());
+            }
+
             // A suspect is a record that has used half of its delivery attempts, and may be crashing workers. Suspects
             // go first, ordered by delivery count.
             let position = if self.is_suspect(ready.delivery_count) {
@@ -127,8 +140,8 @@ impl ShareConsumerState {
         }
 
         // Hand other records back while a suspect is processed, so that a crash does not cost them a delivery attempt.
-        let limit = self.effective_delivery_limit();
-        if self.is_closing_or_failed() {
+        let limit = self.delivery_limit.effective();
+        if self.is_closing_or_failed() || self.delivery_limit_error.is_some() {
             self.hand_back(|_| true);
         } else if self.is_suspect_next()
             && let Some(suspect) = self.split_first()
@@ -149,7 +162,7 @@ impl ShareConsumerState {
         now: Duration,
     ) -> Option<ShareFetchRequestLimits> {
         // A suspect (a record that may crash its worker) is processed in isolation, so fetch nothing while one is next.
-        if self.is_stopped || self.is_suspect_next() {
+        if self.is_stopped || self.delivery_limit_error.is_some() || self.is_suspect_next() {
             return None;
         }
         let prefetched_bytes: usize = self.prefetched.iter().map(|ready| ready.records.record_bytes()).sum();
@@ -166,6 +179,10 @@ impl ShareConsumerState {
 
     /// Returns whether a caller may take the next record.
     pub(super) fn has_job(&self, now: Duration) -> bool {
+        self.has_prefetched_job(now) || !self.released.redeliveries.is_empty()
+    }
+
+    fn has_prefetched_job(&self, now: Duration) -> bool {
         self.prefetched.front().is_some_and(|next| {
             !self.is_suspect(next.delivery_count)
                 || (self.fetching_brokers.is_empty() && self.are_acknowledgements_confirmed())
@@ -176,8 +193,10 @@ impl ShareConsumerState {
     /// Returns the next job.
     pub(super) fn take(&mut self, now: Duration) -> Option<ShareConsumerRecord> {
         self.polled_at = Some(now);
-        while !self.is_closing && self.has_job(now) {
-            if let Some(job) = self.pop() {
+        while !self.is_closing && self.delivery_limit_error.is_none() && self.has_job(now) {
+            // New records go first, so that records that keep failing cannot starve them.
+            let job = if self.has_prefetched_job(now) { self.pop() } else { self.pop_redelivery() };
+            if let Some(job) = job {
                 self.demand.on_record_taken(now);
                 return Some(job);
             }
@@ -187,7 +206,7 @@ impl ShareConsumerState {
 
     /// Returns the next job if it is on its last delivery.
     pub(super) fn take_last(&mut self) -> Option<ShareConsumerRecord> {
-        while self.prefetched.front()?.delivery_count >= self.effective_delivery_limit() {
+        while self.prefetched.front()?.delivery_count >= self.delivery_limit.effective() {
             if let Some(job) = self.pop() {
                 return Some(job);
             }
@@ -226,20 +245,63 @@ impl ShareConsumerState {
         if is_suspect {
             self.suspects.insert(id);
         }
-        Some(ShareConsumerRecord {
-            record,
-            delivery_count,
-            is_suspect,
-            is_last_delivery: delivery_count >= self.effective_delivery_limit(),
-            id,
-        })
+
+        let is_last_delivery = delivery_count >= self.delivery_limit.effective();
+        let job = ShareConsumerRecord { record, delivery_count, is_suspect, is_last_delivery, id };
+        self.released.on_taken(&job, self.delivery_limit.is_near(delivery_count));
+        Some(job)
+    }
+
+    /// Removes the next record that this member redelivers itself, or returns `None` if its lock has been lost.
+    fn pop_redelivery(&mut self) -> Option<ShareConsumerRecord> {
+        let job = self.released.redeliveries.pop_front()?;
+        if !self.locks.is_locked(job.id.partition, job.id.offset) {
+            return None;
+        }
+        let is_near_limit = true;
+        self.released.on_taken(&job, is_near_limit);
+        Some(job)
+    }
+
+    /// Acknowledges a job, after a backoff if it is released. Returns `false` if its lock has been lost.
+    pub(super) fn acknowledge(
+        &mut self,
+        id: ShareConsumerRecordId,
+        outcome: ShareRecordOutcome,
+        now: Duration,
+    ) -> bool {
+        self.suspects.remove(&id);
+        if outcome != ShareRecordOutcome::Release || !self.locks.is_locked(id.partition, id.offset) {
+            self.released.forget(id);
+            return self.locks.acknowledge(id.partition, id.offset, outcome.into());
+        }
+
+        // The other releases are counted when the broker confirms them.
+        let is_kept = self.released.release(id, now);
+        self.counts.released += u64::from(is_kept);
+        true
+    }
+
+    /// Releases the records whose backoff is over, and returns when the next backoff ends. A member that is closing
+    /// cannot wait, so it returns all released records.
+    pub(super) fn end_backoffs(&mut self, now: Duration) -> Option<Duration> {
+        let is_closing = self.is_closing_or_failed();
+        for id in self.released.end_backoffs(if is_closing { Duration::MAX } else { now }) {
+            self.locks.acknowledge(id.partition, id.offset, AcknowledgeType::Release);
+        }
+        if is_closing {
+            for ShareConsumerRecord { id, .. } in self.released.redeliveries.drain(..) {
+                self.locks.acknowledge(id.partition, id.offset, AcknowledgeType::HandBack);
+            }
+        }
+        self.released.next_backoff_end()
     }
 
     /// Hands back the records that no caller has taken in time, except for those on their last delivery, which Apache
     /// Kafka would then drop. Hands back nothing if the group's delivery limit is unknown. Returns when the next
     /// records are due to be handed back.
     pub(super) fn hand_back_expired(&mut self, now: Duration) -> Option<Duration> {
-        let limit = self.delivery_limit;
+        let limit = self.delivery_limit.configured;
         self.hand_back(|ready| ready.acquired_at + PREFETCH_TIMEOUT <= now && ready.delivery_count < limit);
         self.prefetched
             .iter()
@@ -255,7 +317,8 @@ impl ShareConsumerState {
             if !predicate(prefetched) {
                 return true;
             }
-            let partition = PartitionId { topic_id: prefetched.topic_id, index: prefetched.records.partition_index() };
+            let partition =
+                PartitionId { topic_id: prefetched.topic_id, index: prefetched.records.partition().partition };
             for offset in prefetched.records.offsets() {
                 locks.acknowledge(partition, offset, AcknowledgeType::HandBack);
             }

@@ -32,8 +32,8 @@ message! {
         is_renew_ack: bool [2+],
         topics: Vec<FetchTopic>,
         forgotten_topics_data: Vec<ForgottenTopic>,
-        /// The delivery count at which the member writes a record to its own dead-letter topic instead of processing
-        /// it, or 0 for never.
+        /// The delivery count at which the member stops, or writes a record to its own dead-letter topic, instead of
+        /// processing it. 0 means never.
         dead_letter_delivery: i16 [1+] tag 10000 ignorable,
     }
 
@@ -72,6 +72,8 @@ message! {
         acquisition_lock_timeout_ms: i32,
         responses: Vec<ShareFetchableTopicResponse>,
         node_endpoints: Vec<NodeEndpoint>,
+        /// Whether the broker honors the request's `dead_letter_delivery`, and does not count handed back deliveries.
+        keeps_last_deliveries: bool [1+] tag 10000 ignorable,
     }
 
     /// The records of one topic.
