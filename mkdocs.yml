@@ -52,6 +52,7 @@ nav:
       - python-client/serving-a-model.md
       - python-client/asyncio.md
       - python-client/web-services.md
+      - python-client/database-workers.md
       - python-client/switching-clients.md
       - python-client/dask-ray-spark.md
   - Event-driven services:
