@@ -7,7 +7,8 @@ only if the dependency evidently works:
 2. A call succeeded just before this one began, and no message has failed for the first time since then. Without this
    condition, a dependency that keeps going down would use up the retries of unlucky messages.
 
-Any other repeated failure pauses the pool. The message is then retried right after the next success.
+Any other repeated failure pauses the pool. The message is then retried right after the next success. A retry that
+was used up just as an outage began is refunded, once the failures of new messages reveal that outage.
 """
 
 from __future__ import annotations
@@ -38,6 +39,8 @@ class OutageDetector:
         self._success_began_at = -math.inf
         self._success_ended_at = -math.inf
         self._gave_up_at = -math.inf
+        # The tasks that have used up a retry on the evidence of the last success.
+        self._charged_tasks: list[Task[Any]] = []
 
     @property
     def suspects_outage(self) -> bool:
@@ -47,6 +50,7 @@ class OutageDetector:
     def record_success(self, task: Task[Any], now: float) -> None:
         """Record a call that succeeded."""
         self.first_failures = 0
+        self._charged_tasks.clear()
         self._success_began_at = max(self._success_began_at, task.started_at)
         self._success_ended_at = now
 
@@ -57,16 +61,29 @@ class OutageDetector:
         task.first_failed_at = min(task.first_failed_at, now)
         if len(task.messages) > 1 or not task.failures:
             self.first_failures += 1
-        elif not always_counts and not self._has_evidence(task, previous_failure_at):
-            if not self.is_stuck(task, now):
-                return FailureKind.SUSPECTED_OUTAGE
-            self._gave_up_at = now
-            return FailureKind.STUCK
-        return FailureKind.UNKNOWN
+            if self.suspects_outage:
+                self._refund_retries()
+            return FailureKind.UNKNOWN
+
+        if always_counts:
+            return FailureKind.UNKNOWN
+        if self._has_evidence(task, previous_failure_at):
+            self._charged_tasks.append(task)
+            return FailureKind.UNKNOWN
+        if not self.is_stuck(task, now):
+            return FailureKind.SUSPECTED_OUTAGE
+        self._gave_up_at = now
+        return FailureKind.STUCK
 
     def is_stuck(self, task: Task[Any], now: float) -> bool:
         """Return whether a task has been failing for too long, while no call succeeded and no task was given up."""
         return now >= max(task.first_failed_at, self._success_ended_at, self._gave_up_at) + GIVE_UP_AFTER
+
+    def _refund_retries(self) -> None:
+        for task in self._charged_tasks:
+            # The first failure always counts. Another thread may not have added the refunded one yet.
+            task.failures = max(task.failures - 1, 1)
+        self._charged_tasks.clear()
 
     def _has_evidence(self, task: Task[Any], previous_failure_at: float) -> bool:
         is_recent = task.started_at <= self._success_ended_at + SUCCESS_LIFETIME

@@ -295,7 +295,8 @@ def run_undeclared_outage(seed: int) -> None:
 
 @pytest.mark.soak
 def test_undeclared_outage_gives_up_no_message() -> None:
-    for seed in range(100 * TIMES):
+    # With the last two seeds, the dependency works for only 0.2 of every 7.2 seconds.
+    for seed in [*range(100 * TIMES), 1288, 1947]:
         try:
             run_undeclared_outage(seed)
         except AssertionError as error:
