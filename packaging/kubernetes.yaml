@@ -103,10 +103,6 @@ spec:
               value: PLAINTEXT://$(POD_NAME).$(DOMAIN):9092
             - name: KAFKA_LOG_DIRS
               value: /var/lib/kafka/data
-            - name: KAFKA_DEFAULT_REPLICATION_FACTOR
-              value: "3"
-            - name: KAFKA_MIN_INSYNC_REPLICAS
-              value: "2"
             # The other pods may need minutes to attach their volumes and pull the image.
             - name: KAFKA_INITIAL_BROKER_REGISTRATION_TIMEOUT_MS
               value: "600000"

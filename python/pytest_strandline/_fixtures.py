@@ -78,8 +78,7 @@ def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> Topi
         return known
 
     requested = _options.requested(node)
-    config = _options.topic_defaults(node)
-    config |= _options.pairs(node.config, "strandline_topic_config")
+    config = _options.pairs(node.config, "strandline_topic_config")
     config |= requested["topic_config"]
     partitions = requested["num_partitions"] or _options.partitions(node.config)
 

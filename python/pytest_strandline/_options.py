@@ -14,7 +14,6 @@ _SINGLE = ("fresh", "num_partitions", "clock", "tls", "users", "acls", "seed", "
 _PYTEST_VERSION = getattr(pytest, "version_tuple", (6, 0))[:2]
 # pytest 9 checks the types of native TOML values, and accepts union types from 9.2 on.
 INT_OR_STRING: Any = int | str if _PYTEST_VERSION >= (9, 2) else None
-_RETENTION_KEYS = {"log.retention.ms", "log.retention.minutes", "log.retention.hours"}
 
 
 def requested(node: pytest.Item) -> dict[str, Any]:
@@ -78,16 +77,6 @@ def spec(item: pytest.Item) -> ClusterSpec:
     if isinstance(parameter, dict):
         return marker_spec.but(parameter)
     return parameter if isinstance(parameter, ClusterSpec) else marker_spec
-
-
-def topic_defaults(item: pytest.Item) -> dict[str, Any]:
-    """Disable retention in fixture topics so that fixed dates never expire, unless retention may be under test."""
-    if "strandline_cluster" not in getattr(item, "fixturenames", ()):
-        # The project has configured its own `kafka_cluster`.
-        return {}
-    wanted = spec(item)
-    has_retention = any(name.replace("_", ".") in _RETENTION_KEYS for name, _ in wanted.config)
-    return {} if has_retention or wanted.clock == "manual" else {"retention.ms": -1}
 
 
 def first_user(wanted: ClusterSpec, session: pytest.Session) -> str | None:

@@ -1510,9 +1510,10 @@ class Cluster(_Connected):
         Whether brokers run in this process or in child processes. With `"process"`, `Broker.kill`,
         `stop`, `pause` and `resume` send real signals. Scans then read over a socket, and brokers use
         the system clock. The child processes exit when their parent exits or is killed.
-    listen : str, default "127.0.0.1:0"
+    listen : str, optional
         Address to listen on. Port 0 picks a free port. With a fixed port, multiple brokers use
-        consecutive ports.
+        consecutive ports. Defaults to a free port on 127.0.0.1. On Linux, a cluster with a `data_dir`
+        and without `listen` or `users` accepts connections only from its OS user and root.
     clock : {"system", "manual"}, default "system"
         Use `"manual"` to test time-dependent behavior. Time is then frozen until you call
         `cluster.clock.advance`.
@@ -1577,7 +1578,7 @@ class Cluster(_Connected):
         *,
         brokers: int = 1,
         isolation: Literal["thread", "process"] = "thread",
-        listen: str = "127.0.0.1:0",
+        listen: str | None = None,
         clock: Literal["system", "manual"] = "system",
         tls: bool = False,
         users: dict[str, str] | None = None,
@@ -3226,7 +3227,7 @@ class AsyncProducer(_Producers):
         >>> import asyncio
         >>> import strandline as sl
         >>> async def main():
-        ...     async with sl.Cluster(log_retention_ms=-1) as cluster, cluster.async_producer() as producer:
+        ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
         ...         return await producer.send("flights", b"EWR-IAH", key="UA", timestamp="2013-01-01T10:00Z")
         >>> asyncio.run(main())
         RecordMetadata(topic='flights', partition=0, offset=0, timestamp=1357034400000)
@@ -5593,7 +5594,7 @@ class Topic(_Scannable):
         --------
         >>> import strandline as sl
         >>> with sl.Cluster() as cluster:
-        ...     topic = cluster.create_topic("flights", retention_ms=-1)
+        ...     topic = cluster.create_topic("flights")
         ...     with cluster.producer() as producer:
         ...         for hour in (0, 0, 1, 3, 3, 3):
         ...             _ = producer.send("flights", "v", timestamp=f"2013-01-01T0{hour}:00")
@@ -6477,7 +6478,7 @@ class _Admins:
         [User(name='alice', mechanisms=['SCRAM-SHA-256', 'SCRAM-SHA-512'])]
         """
     def delete_users(self, *args: Any, **kwargs: Any) -> Any:
-        """Delete users and their credentials. Existing connections stay open.
+        """Delete users with their credentials and delegation tokens, and close their connections.
 
         Parameters
         ----------

@@ -453,15 +453,8 @@ def without_broker_warnings() -> Iterator[None]:
 
 def _create_topic(cluster: sl.Cluster, brokers: int, step: Step) -> sl.Topic:
     """Create the topic, with up to three replicas."""
+    topic = cluster.create_topic(TOPIC, partitions=PARTITIONS)
     replicas = min(brokers, 3)
-    # The flights are from 2013, so Kafka's default one-week retention would delete them immediately.
-    topic = cluster.create_topic(
-        TOPIC,
-        partitions=PARTITIONS,
-        replication_factor=replicas,
-        retention_ms=-1,
-        min_insync_replicas=max(1, replicas - 1),
-    )
     step.description = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if brokers > 1 else "")
     if brokers > 1:
         cluster.wait_healthy()

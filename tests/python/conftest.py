@@ -55,7 +55,7 @@ def cluster() -> Iterator[sl.Cluster]:
     """A single-broker cluster shared by all tests that do not interfere with other tests."""
     # Many tests use fixed, old timestamps. Make retention checks rare, so that a topic with its own retention setting
     # does not lose records mid-test.
-    with sl.Cluster(log_retention_ms=-1, log_retention_check_interval_ms=86_400_000) as cluster:
+    with sl.Cluster(log_retention_check_interval_ms=86_400_000) as cluster:
         yield cluster
 
 

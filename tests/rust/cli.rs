@@ -366,7 +366,8 @@ fn serve_logs_its_own_events_but_not_library_events() {
     assert!(lines.iter().all(|line| line.contains(" strandline::")), "{logged}");
     for (what, line) in [
         ("this node is the active controller node=1", lines[0]),
-        (&*format!("node is ready node=1 at=\"{address}\""), lines[lines.len() - 2]),
+        (&*format!("node is ready node=1 at=\"{address}\""), lines[lines.len() - 3]),
+        ("records are kept without a limit", lines[lines.len() - 2]),
         ("node has stopped node=1", lines[lines.len() - 1]),
     ] {
         assert!(line.contains(what), "{what}: {logged}");

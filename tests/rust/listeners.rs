@@ -85,6 +85,7 @@ impl Brokers {
             settings.set("log.dirs", &Path::new("/data").to_string_lossy());
             settings.set("node.id", &id.to_string());
             settings.set("replica.lag.time.max.ms", "2000");
+            settings.set("min.insync.replicas", "1");
             settings.set("offsets.topic.num.partitions", "1");
             bound.push(BoundBroker::bind(settings).await.unwrap());
         }

@@ -44,6 +44,14 @@ SETTINGS = {
     "group.streams.min.session.timeout.ms": "1000",
 }
 
+# Apache Kafka's defaults, where ours differ. Our brokers set them in every comparison with Kafka.
+KAFKA_DEFAULTS = {
+    "log.retention.hours": "168",
+    "offsets.retention.minutes": "10080",
+    "default.replication.factor": "1",
+    "min.insync.replicas": "1",
+}
+
 # Settings for a single-node Apache Kafka cluster.
 KAFKA_SETTINGS = {
     "process.roles": "broker,controller",
@@ -244,7 +252,7 @@ def start_strandline(
         command += ["--override", f"listeners={','.join(['PLAINTEXT://127.0.0.1:0', *more_listeners])}"]
     else:
         command += ["--listen", "127.0.0.1:0"]
-    for key, value in {**SETTINGS, **(settings or {})}.items():
+    for key, value in {**KAFKA_DEFAULTS, **SETTINGS, **(settings or {})}.items():
         command += ["--override", f"{key}={value}"]
     with log.open("ab") as errors:
         process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=errors, cwd=directory)

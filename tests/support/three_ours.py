@@ -9,7 +9,7 @@ from typing import Protocol
 
 import strandline as sl
 
-from .brokers import SETTINGS
+from .brokers import KAFKA_DEFAULTS, SETTINGS
 from .three import KafkaCluster
 
 NAMES = "abc"
@@ -58,8 +58,10 @@ class Ours:
     """Three in-process Strandline brokers."""
 
     def __init__(self, directory: Path) -> None:
-        settings = {**SETTINGS, "offsets.topic.num.partitions": "3"}
+        settings = {**KAFKA_DEFAULTS, **SETTINGS, "offsets.topic.num.partitions": "3"}
         self._cluster = sl.Cluster(directory, brokers=3, config=settings)
+        # Apache Kafka stores this value as a cluster-wide config at its first startup.
+        self._cluster.admin().alter_configs(all_brokers=True, set={"min.insync.replicas": 1})
         self.nodes = [broker.id for broker in self._cluster.brokers]
 
     @property

@@ -64,7 +64,7 @@ def test_readme_dataframe_example_prints_its_row(capsys: pytest.CaptureFixture[s
 
 
 def test_retention_deletes_files_while_a_table_is_held() -> None:
-    with sl.Cluster(clock="manual") as cluster:
+    with sl.Cluster(clock="manual", log_retention_hours=168) as cluster:
         send(cluster, "flights", "old" * 100_000)
         held = cluster.topic("flights").scan().to_pyarrow()
         cluster.clock.advance("8d")

@@ -1,1 +1,1 @@
-"""Persistent data directories: sharing one broker, and warning before retention deletes records."""
+"""Persistent data directories that several processes share."""

@@ -21,8 +21,7 @@ def open_cluster(directory: PathName) -> Client:
     producers, consumers, scans and streams in other processes continue. If that takeover fails, or
     the directory is moved or deleted, they raise `ClusterFailedError` with the cause.
 
-    A new directory keeps records forever, unless a topic sets its own retention. This setting is stored
-    in the directory, so it also applies to `Cluster` and `strandline serve`.
+    A new directory is private to your OS user. On Linux, its broker also rejects other users' connections.
 
     Parameters
     ----------

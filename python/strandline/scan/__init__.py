@@ -288,8 +288,7 @@ class Scan(ScanConversions):
         reads none of its rows, it warns and commits them, or raises if the scan is strict.
 
         If another run has moved the group since the scan was created, this method warns, and keeps any
-        later offsets. Brokers expire a group's offsets after `offsets.retention.minutes` (one week by
-        default) without a commit.
+        later offsets.
 
         Raises
         ------

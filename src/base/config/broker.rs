@@ -1,8 +1,9 @@
 //! Broker config keys that are supported, or accepted without effect for a stated reason. Kafka keys that are not
 //! supported yet are in [`super::broker_unsupported`].
 //!
-//! Defaults match Kafka's, except that the broker session's timers are shorter, and `node.id` and `process.roles` are
-//! optional. Kafka requires them, but a Strandline broker can start without any configuration.
+//! Defaults match Kafka's, except that records and offsets do not expire, topics are replicated, the broker session's
+//! timers are shorter, and `node.id` and `process.roles` are optional. Kafka requires those two, but a Strandline broker
+//! can start without any configuration.
 
 use SupportLevel::{Honoured, NoEffect};
 use ValidRange::{Any, AtLeast, Between, Fraction, OneOf, OneOfIgnoringCase, SpecialOrAtLeast, SpecialOrBetween};
@@ -201,8 +202,9 @@ keys! {
 
     /// Default number of partitions for new topics.
     NUM_PARTITIONS: Int = "num.partitions", (1), AtLeast(1), Medium, Honoured;
-    /// Default replication factor for new topics.
-    DEFAULT_REPLICATION_FACTOR: Int = "default.replication.factor", (1), Any, Medium, Honoured;
+    /// Default replication factor for new topics. If unset, a topic in a smaller cluster gets one replica per broker,
+    /// and gains replicas as brokers join.
+    DEFAULT_REPLICATION_FACTOR: Int = "default.replication.factor", (3), Any, Medium, Honoured;
     /// Whether the broker creates a missing topic when a client requests its metadata. The client must also allow
     /// automatic creation.
     AUTO_CREATE_TOPICS_ENABLE: Bool = "auto.create.topics.enable", (true), Any, High, Honoured;
@@ -275,8 +277,8 @@ keys! {
     LOG_CLEANER_MIN_COMPACTION_LAG_MS: Ms = "log.cleaner.min.compaction.lag.ms", (0), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Maximum size of a client metrics push.
     TELEMETRY_MAX_BYTES: Bytes = "telemetry.max.bytes", (MIB), AtLeast(1), Low, Honoured;
-    /// Default `min.insync.replicas` for topics.
-    MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), High, Honoured, ClusterWide;
+    /// Default `min.insync.replicas` for topics. If unset, it is 1 for a topic with fewer than three replicas.
+    MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (2), AtLeast(1), High, Honoured, ClusterWide;
     /// Whether to report each group's offset and lag per partition. Per-topic sums are always reported. Strandline only.
     METRICS_GROUP_PARTITIONS_ENABLE: Bool = "metrics.group.partitions.enable", (true), Any, Low, Honoured;
     /// Amount of recently written data to keep in the page cache on Linux. Older pages are evicted once they are on
@@ -294,7 +296,7 @@ keys! {
     /// Default `retention.ms` for topics, in minutes. Falls back to `log.retention.hours`.
     LOG_RETENTION_MINUTES: Option<Int> = "log.retention.minutes", (null), SpecialOrAtLeast(-1, "no limit", 1), High, Honoured;
     /// Default `retention.ms` for topics, in hours.
-    LOG_RETENTION_HOURS: Int = "log.retention.hours", (168), SpecialOrAtLeast(-1, "no limit", 1), High, Honoured;
+    LOG_RETENTION_HOURS: Int = "log.retention.hours", (-1), SpecialOrAtLeast(-1, "no limit", 1), High, Honoured;
     /// Rate at which the background scrub verifies stored records. 0 disables the scrub. Strandline only.
     LOG_SCRUB_BYTES_PER_SECOND: LongBytes = "log.scrub.bytes.per.second", (4 << 20), AtLeast(0), Low, Honoured, ClusterWide;
     /// Minimum time between the starts of two scrub passes. The first pass starts within a minute of startup. Strandline only.
@@ -358,7 +360,7 @@ keys! {
     /// Maximum size of the metadata attached to a committed offset.
     OFFSET_METADATA_MAX_BYTES: Bytes = "offset.metadata.max.bytes", (4 * KIB), AtLeast(0), High, Honoured;
     /// How long offsets are retained after their group becomes empty.
-    OFFSETS_RETENTION_MINUTES: Int = "offsets.retention.minutes", (10_080), AtLeast(1), High, Honoured;
+    OFFSETS_RETENTION_MINUTES: Int = "offsets.retention.minutes", (-1), SpecialOrAtLeast(-1, "no limit", 1), High, Honoured;
     /// How often the broker removes expired offsets.
     OFFSETS_RETENTION_CHECK_INTERVAL_MS: Ms = "offsets.retention.check.interval.ms", (10 * MINUTE), AtLeast(1), High, Honoured;
     /// Number of partitions in `__consumer_offsets`.

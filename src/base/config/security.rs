@@ -220,7 +220,7 @@ keys! {
 
     /// Allowed clock skew between the broker and the token issuer.
     SASL_OAUTHBEARER_CLOCK_SKEW_SECONDS: Int = "sasl.oauthbearer.clock.skew.seconds", (30), Any, Low, BROKERS_CHECK;
-    /// Accepted token audiences. If empty, any audience is accepted.
+    /// Accepted token audiences.
     SASL_OAUTHBEARER_EXPECTED_AUDIENCE: List = "sasl.oauthbearer.expected.audience", (""), Any, Low, BROKERS_CHECK;
     /// Required token issuer.
     SASL_OAUTHBEARER_EXPECTED_ISSUER: Option<Text> = "sasl.oauthbearer.expected.issuer", (null), Any, Low, BROKERS_CHECK;
@@ -335,6 +335,12 @@ keys! {
     DELEGATION_TOKEN_EXPIRY_TIME_MS: Ms = "delegation.token.expiry.time.ms", (DAY), AtLeast(1), Medium, Honoured;
     /// How often expired delegation tokens are deleted. Expired tokens are rejected even before they are deleted.
     DELEGATION_TOKEN_EXPIRY_CHECK_INTERVAL_MS: Ms = "delegation.token.expiry.check.interval.ms", (HOUR), AtLeast(1), Low,
+        Honoured;
+    /// Whether the broker starts without `sasl.oauthbearer.expected.audience`, and accepts tokens for any service.
+    SASL_OAUTHBEARER_ALLOW_UNVERIFIED_AUDIENCE: Bool = "sasl.oauthbearer.allow.unverified.audience", (false), Any,
+        Medium, Honoured;
+    /// Whether the broker starts without `sasl.oauthbearer.expected.issuer`, and accepts tokens from any issuer.
+    SASL_OAUTHBEARER_ALLOW_UNVERIFIED_ISSUER: Bool = "sasl.oauthbearer.allow.unverified.issuer", (false), Any, Medium,
         Honoured;
     /// Rules that map a Kerberos principal to a username, such as `DEFAULT` or `RULE:[2:$1@$0]s/@REALM//`.
     SASL_KERBEROS_PRINCIPAL_TO_LOCAL_RULES: List = "sasl.kerberos.principal.to.local.rules", ("DEFAULT"), Any, Medium,

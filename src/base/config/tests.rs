@@ -266,7 +266,7 @@ fn topic_inherits_unset_keys_from_broker() {
     let topic = |pairs: &[(&str, &str)]| {
         ConfigValues::topic("t", Arc::new(broker_with(pairs)), [("flush.messages", "5")]).unwrap()
     };
-    assert_eq!(topic(&[]).get(topic::RETENTION_MS), 604_800_000);
+    assert_eq!(topic(&[]).get(topic::RETENTION_MS), -1);
     assert_eq!(topic(&[("log.retention.hours", "2")]).get(topic::RETENTION_MS), 7_200_000);
     assert_eq!(topic(&[("log.retention.hours", "2"), ("log.retention.minutes", "1")]).get(topic::RETENTION_MS), 60_000);
     assert_eq!(topic(&[("log.retention.hours", "-1")]).get(topic::RETENTION_MS), -1);
@@ -326,7 +326,7 @@ fn synonym_chain_matches_kafka() {
     assert_eq!(shown(&topic, "remote.storage.enable"), "5=false ");
     assert_eq!(shown(&broker, "log.roll.ms"), "4=3600000 4:log.roll.ms=3600000 5:log.roll.hours=168");
     assert_eq!(shown(&broker, "log.roll.hours"), "5=168 5:log.roll.hours=168");
-    assert_eq!(shown(&broker, "log.retention.hours"), "4=100 4:log.retention.hours=100 5:log.retention.hours=168");
+    assert_eq!(shown(&broker, "log.retention.hours"), "4=100 4:log.retention.hours=100 5:log.retention.hours=-1");
     assert_eq!(shown(&broker, "log.retention.ms"), "5= ");
     assert_eq!(shown(&broker, "log.flush.interval.ms"), "5= ");
     let own = "log.flush.scheduler.interval.ms";

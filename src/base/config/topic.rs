@@ -126,8 +126,9 @@ keys! {
     /// Minimum time a record remains uncompacted.
     MIN_COMPACTION_LAG_MS: Ms = "min.compaction.lag.ms", (0), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_CLEANER_MIN_COMPACTION_LAG_MS.name())];
-    /// Minimum number of in-sync replicas for a write with `acks=all` to succeed.
-    MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (1), AtLeast(1), Medium, Honoured, ClusterWide,
+    /// Minimum number of in-sync replicas for a write with `acks=all` to succeed. If unset, it is 1 for a topic with
+    /// fewer than three replicas.
+    MIN_INSYNC_REPLICAS: Int = "min.insync.replicas", (2), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::MIN_INSYNC_REPLICAS.name())];
     /// Names of the configs that a mirror topic inherited from its source. Strandline only.
     MIRROR_CONFIGS: Option<Text> = "mirror.configs", (null), Any, Low, Honoured, OnlyWhileRunning;
@@ -170,7 +171,7 @@ keys! {
     RETENTION_BYTES: LongBytes = "retention.bytes", (-1), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_RETENTION_BYTES.name())];
     /// How long a segment is retained before deletion.
-    RETENTION_MS: Ms = "retention.ms", (7 * DAY), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured, ClusterWide,
+    RETENTION_MS: Ms = "retention.ms", (-1), SpecialOrAtLeast(-1, "no limit", 0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_RETENTION_MS.name()), minutes(b::LOG_RETENTION_MINUTES.name()), hours(b::LOG_RETENTION_HOURS.name())];
     /// Size at which the log rolls to a new segment. Retention deletes whole segments.
     SEGMENT_BYTES: Bytes = "segment.bytes", (GIB), AtLeast(MIB), Medium, Honoured, ClusterWide,

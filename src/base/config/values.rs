@@ -14,7 +14,7 @@ use super::adopt::{ClientSettingOrigin, NormalizedClientSettings, adopt};
 use super::error::{ConfigError, ConfigOwner};
 use super::key::{ConfigScope, ConfigType, Key, KeyDef, SupportLevel, UpdateMode};
 use super::listener_overrides::{self, ListenerOverrides, find_prefixed, is_of_listener};
-use super::value::{Value, ValueType};
+use super::value::{Ms, Value, ValueType};
 use super::{all, bucket, find, is_foreign, is_internal, nearest, rules};
 
 /// The source of a value, with its code in DescribeConfigs.
@@ -95,6 +95,18 @@ pub struct DescribedConfig {
     pub read_only: bool,
     /// All values that were set or could apply, in order of precedence.
     pub synonyms: Vec<DescribedSynonym>,
+}
+
+impl DescribedConfig {
+    /// Reports `value` as the key's default, for a default that depends on the state of the cluster.
+    pub fn set_default(&mut self, value: &str) {
+        if self.source == ConfigSource::Default {
+            self.value = Some(value.to_owned());
+        }
+        for synonym in self.synonyms.iter_mut().filter(|synonym| synonym.source == ConfigSource::Default) {
+            synonym.value = Some(value.to_owned());
+        }
+    }
 }
 
 /// One of the values that could apply to a key.
@@ -306,6 +318,22 @@ impl ConfigValues {
     /// Returns whether a key was set explicitly.
     pub fn is_set<K: ValueType>(&self, key: Key<K>) -> bool {
         self.explicit_value(key.name()).is_some()
+    }
+
+    /// Returns whether a topic key was set explicitly, either on the topic or through one of its broker synonyms.
+    pub fn is_set_or_inherited<K: ValueType>(&self, key: Key<K>) -> bool {
+        let is_set_on = |broker: &ConfigValues| {
+            key.def().synonyms.iter().any(|synonym| broker.explicit_value(synonym.name).is_some())
+        };
+        self.is_set(key) || self.base().is_some_and(is_set_on)
+    }
+
+    /// Replaces the default of a topic key, unless the topic or its broker sets the key.
+    pub fn with_default(mut self, key: Key<Ms>, value: i64) -> ConfigValues {
+        if !self.is_set_or_inherited(key) {
+            self.layers.push((ConfigSource::Default, ConfigLayer::from([(key.name(), Value::Long(value))])));
+        }
+        self
     }
 
     /// For a topic or group, returns the underlying broker configuration.

@@ -102,7 +102,6 @@ names! {
     progress = "strandline._base.progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;
     requests = "strandline.requests": Requests;
-    retention = "strandline._directory.retention": warn_of_expired;
     scan_ends = "strandline.scan._ends": UncheckedEnds;
     schemas = "strandline._schemas": declaration, for_scan;
     plain = "strandline._schemas.plain": for_reader;

@@ -567,7 +567,7 @@ faces! {
         /// >>> import asyncio
         /// >>> import strandline as sl
         /// >>> async def main():
-        /// ...     async with sl.Cluster(log_retention_ms=-1) as cluster, cluster.async_producer() as producer:
+        /// ...     async with sl.Cluster() as cluster, cluster.async_producer() as producer:
         /// ...         return await producer.send("flights", b"EWR-IAH", key="UA", timestamp="2013-01-01T10:00Z")
         /// >>> asyncio.run(main())
         /// RecordMetadata(topic='flights', partition=0, offset=0, timestamp=1357034400000)

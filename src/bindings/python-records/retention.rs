@@ -2,13 +2,13 @@
 //! and soon delete them.
 //!
 //! A record with an old timestamp triggers a lookup of the topic's config. The result expires, because the config may
-//! change. If the lookup fails, for example for lack of permission, the default retention is assumed.
+//! change. If the lookup fails, for example for lack of permission, no limit is assumed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use strandline_admin::retention::{DEFAULT_RETENTION_MS, LOOKUP_TIMEOUT, TopicRetention};
+use strandline_admin::retention::{LOOKUP_TIMEOUT, TopicRetention};
 use strandline_common::ids::Timestamp;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::log::{self, Level};
@@ -70,10 +70,9 @@ impl Retention {
     /// later records need no lookup.
     async fn look_up(&self, source: &ClusterSource, topic: &str, age: i64) -> Option<String> {
         let admin = source.admin().ok()?;
-        let (limit, ttl_ms, setting) = match admin.topic_retention(topic).await {
-            Some(TopicRetention { max_age_ms: limit, .. }) => (limit, CONFIG_TTL_MS, format!("is {limit}")),
-            None if source.is_cluster_closed() => return None,
-            None => (DEFAULT_RETENTION_MS, LOOKUP_RETRY_MS, "could not be read (its default is 7 days)".to_owned()),
+        let (limit, ttl_ms) = match admin.topic_retention(topic).await {
+            Some(TopicRetention { max_age_ms: limit, .. }) => (limit, CONFIG_TTL_MS),
+            None => (i64::MAX, LOOKUP_RETRY_MS),
         };
 
         if age <= limit {
@@ -87,7 +86,7 @@ impl Retention {
             hours => format!("{} days", hours / 24),
         };
         Some(format!(
-            "a record for topic {topic} has a timestamp that is {span} old, and retention.ms of the topic {setting}: \
+            "a record for topic {topic} has a timestamp that is {span} old, and retention.ms of the topic is {limit}: \
              retention may delete it within minutes. To keep such records, create the topic with retention_ms=-1, or \
              call admin.alter_configs(topic={topic:?}, set={{\"retention.ms\": -1}}). Timestamps are in milliseconds."
         ))

@@ -42,7 +42,6 @@ use strandline_tiered::RemoteSegmentStore;
 use crate::brokers::LocalBrokers;
 use crate::failure::{FailureCheck, UnsentCheck};
 use crate::sharing::DirectoryLease;
-pub use crate::sharing::SharedConnection;
 use crate::transport::SourceTransport;
 
 static COMMITS_SOON: AtomicBool = AtomicBool::new(false);

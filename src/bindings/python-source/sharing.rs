@@ -30,17 +30,9 @@ use crate::brokers::UncleanStopError;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A connection to the brokers of a shared directory.
-pub struct SharedConnection {
-    /// The brokers.
-    pub source: Arc<ClusterSource>,
-    /// Whether connecting started the brokers.
-    pub has_started_brokers: bool,
-}
-
 impl ClusterSource {
     /// Connects to the brokers of a directory, or starts them.
-    pub fn open_shared(py: Python<'_>, path: &Path) -> PyResult<SharedConnection> {
+    pub fn open_shared(py: Python<'_>, path: &Path) -> PyResult<Arc<ClusterSource>> {
         log::show(py)?;
         runtime::raise_open_files_limit();
         let dir = runtime::outside(py, || SharedDir::create(path))
@@ -51,7 +43,7 @@ impl ClusterSource {
             LocalError::Start { source, .. } => errors::started(source.to_string(), &source),
             other => errors::local(other),
         })?;
-        let lookup = lookup.map_err(|message| errors::coded(ErrorCode::REQUEST_TIMED_OUT, message))?;
+        lookup.map_err(|message| errors::coded(ErrorCode::REQUEST_TIMED_OUT, message))?;
 
         let brokers = runtime::wait(py, lease.host.brokers())?;
         let mut config = match &brokers {
@@ -60,8 +52,7 @@ impl ClusterSource {
         };
         config.push(lease.pickle()?);
         let bootstrap = brokers.as_ref().map(|brokers| brokers.local.bootstrap_servers()).unwrap_or_default();
-        let source = ClusterSource::with_lease(py, bootstrap, config, brokers, None, Some(lease))?;
-        Ok(SharedConnection { source, has_started_brokers: matches!(lookup, BrokerLookup::Started(..)) })
+        ClusterSource::with_lease(py, bootstrap, config, brokers, None, Some(lease))
     }
 
     /// Returns whether this is a client of `open_cluster`.

@@ -140,7 +140,7 @@ impl ActiveController {
             self.monitor_broker_sessions(),
             self.balance_leaders(),
             self.elect_unclean_leaders(),
-            self.metadata.complete_internal_topics(),
+            self.metadata.apply_replication_defaults(),
             self.metadata.remove_expired_tokens()
         );
     }

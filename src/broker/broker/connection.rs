@@ -65,6 +65,8 @@ pub struct Connection {
     pub sasl_session: Option<SaslSession>,
     /// When the connection was opened, on the socket clock.
     pub(super) opened_at: Duration,
+    /// How many user deletions this node had seen when the connection was opened.
+    pub(super) deletions_at_open: u64,
     /// The client's principal, or `None` if the client is anonymous.
     pub(super) principal: RwLock<Option<Arc<Principal>>>,
     /// Whether the client logged in with a delegation token.

@@ -215,6 +215,7 @@ impl Broker {
             listener_name,
             sasl_session,
             opened_at,
+            deletions_at_open: self.node.deleted_users.count(),
             principal: RwLock::default(),
             is_delegated: AtomicBool::new(false),
             is_from_self: source == ConnectionSource::ThisBroker,

@@ -209,7 +209,8 @@ impl BrokerLifecycle {
 
     fn registration_request(&self) -> BrokerRegistrationRequest {
         let endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
-        let registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
+        let mut registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
+        registration.features.push(plan::min_in_sync_feature(&self.node.properties));
 
         let listeners = registration.endpoints.into_iter().map(|endpoint| Listener {
             name: endpoint.name,

@@ -20,6 +20,7 @@ use strandline_metrics::Metrics;
 use strandline_protocol::Str;
 use tokio::sync::watch;
 
+use super::access::deleted_users::DeletedUsers;
 use super::clock_skew::{ClusterTime, NodeWallClockSample};
 use super::leadership::{LeaderLease, LeaderRedirects};
 use super::slow_brokers::Slowness;
@@ -50,6 +51,8 @@ pub struct LocalNode {
     pub(super) releases_clients: watch::Sender<bool>,
     /// Notified in each of this broker's [turns](crate::client_refresh), with the metadata offset of the fencing.
     pub(super) refresh_turns: watch::Sender<Offset>,
+    /// The users whose logins are revoked.
+    pub deleted_users: DeletedUsers,
     /// The result of the last slowness check.
     pub(super) slowness: Mutex<Slowness>,
     pub(super) lease: LeaderLease,

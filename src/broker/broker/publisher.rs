@@ -66,6 +66,7 @@ impl MetadataDelta {
                         .insert(TopicIdPartition { topic_id: change.topic_id, partition: change.partition_id });
                 }
                 MetadataRecord::RemoveTopic(topic) => drop(delta.removed_topics.insert(topic.topic_id)),
+                MetadataRecord::Config(config) if config.is_provenance() => {}
                 MetadataRecord::Config(config) => {
                     delta.configs.insert(ConfigResourceKey {
                         type_code: config.resource_type,
@@ -193,6 +194,7 @@ impl MetadataPublisher {
             MetadataUpdate::Snapshot => return self.publish_all(applied_topics).await,
             MetadataUpdate::Records { offset, records } => {
                 self.metadata.count_elections(&records);
+                self.node.deleted_users.apply(&records);
                 (offset, MetadataDelta::from_records(&records))
             }
         };
@@ -236,6 +238,7 @@ impl MetadataPublisher {
     /// Applies the entire image, at startup and after a snapshot has replaced the image.
     async fn publish_all(&self, applied_topics: &mut AppliedTopicMetadata) {
         let image_offset = self.metadata.controller.last_applied();
+        self.metadata.read(|image| self.node.deleted_users.apply_image(image));
         self.note_full_disks();
         // A partition that is being opened may have read an older image, and must not miss this one.
         self.partitions.until_opened().await;
@@ -416,10 +419,13 @@ impl MetadataPublisher {
             let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
             let config = log_config(&values, &self.node.values());
-            let min_isr = values.get(topic::MIN_INSYNC_REPLICAS);
             let throttled = ThrottledReplicaLists::from_config(&values);
             for partition in topic_partitions {
-                let throttled = throttled.at(self.node.id, partition.id().partition);
+                let index = partition.id().partition;
+                let min_isr =
+                    self.metadata.read(|image| Some(plan::leader_min_in_sync(&values, image.partition(topic, index)?)));
+                let min_isr = min_isr.unwrap_or_else(|| partition.min_in_sync_replicas());
+                let throttled = throttled.at(self.node.id, index);
                 is_any_throttled |= partition.reconfigure(config.clone(), min_isr, throttled);
             }
         }

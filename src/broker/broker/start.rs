@@ -179,8 +179,7 @@ impl Broker {
 
             let dialer = node_dialer(&options, config.controller_security.clone(), &meta.cluster_id);
             let quorum = controller_options(&options, &config, &meta, dialer.clone());
-            let min_isr = properties.get(key::MIN_INSYNC_REPLICAS);
-            let controller = Controller::start(&dir, quorum, || plan::bootstrap(min_isr)).await?;
+            let controller = Controller::start(&dir, quorum, plan::bootstrap).await?;
 
             let (values, refused) = controller.read(|image| plan::broker_values(image, properties, config.node_id));
             warn_of_refused(&refused);
@@ -539,6 +538,7 @@ fn local_node(
         is_disk_hung: watch::Sender::new(false),
         releases_clients: watch::Sender::new(false),
         refresh_turns: watch::Sender::new(0),
+        deleted_users: Default::default(),
         slowness: Default::default(),
         lease: LeaderLease::new(config.node_id),
         leader_redirects: Default::default(),

@@ -196,7 +196,7 @@ async fn start_with(
 ) -> Result<Arc<Controller>, ControllerError> {
     let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/data"), "1").unwrap();
     let id = options.node.id;
-    let controller = Controller::start(&dir, options, || plan::bootstrap(1).into_iter().take(1).collect()).await?;
+    let controller = Controller::start(&dir, options, || plan::bootstrap().into_iter().take(1).collect()).await?;
     net.nodes.lock().insert(id, Arc::downgrade(&controller));
     Ok(controller)
 }

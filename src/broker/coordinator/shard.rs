@@ -59,8 +59,8 @@ pub struct GroupCoordinatorConfig {
     pub max_size: usize,
     /// offset.metadata.max.bytes
     pub offset_metadata_max: usize,
-    /// offsets.retention.minutes, in milliseconds
-    pub offsets_retention_ms: i64,
+    /// offsets.retention.minutes, in milliseconds; `None` for no limit
+    pub offsets_retention_ms: Option<i64>,
     /// offsets.retention.check.interval.ms
     pub offsets_retention_check_interval_ms: i64,
     /// The configuration of consumer groups.
@@ -75,13 +75,14 @@ impl GroupCoordinatorConfig {
     /// Reads a broker's configuration.
     pub fn new(values: &ConfigValues) -> GroupCoordinatorConfig {
         let size = |number: i64| usize::try_from(number).unwrap_or(usize::MAX);
+        let retention_minutes = i64::from(values.get(broker::OFFSETS_RETENTION_MINUTES));
         GroupCoordinatorConfig {
             initial_rebalance_delay_ms: values.get(broker::GROUP_INITIAL_REBALANCE_DELAY_MS),
             min_session_timeout_ms: values.get(broker::GROUP_MIN_SESSION_TIMEOUT_MS),
             max_session_timeout_ms: values.get(broker::GROUP_MAX_SESSION_TIMEOUT_MS),
             max_size: size(i64::from(values.get(broker::GROUP_MAX_SIZE))),
             offset_metadata_max: size(values.get(broker::OFFSET_METADATA_MAX_BYTES)),
-            offsets_retention_ms: i64::from(values.get(broker::OFFSETS_RETENTION_MINUTES)) * 60_000,
+            offsets_retention_ms: (retention_minutes > 0).then_some(retention_minutes * 60_000),
             offsets_retention_check_interval_ms: values.get(broker::OFFSETS_RETENTION_CHECK_INTERVAL_MS),
             consumer: ConsumerGroupConfig::new(values),
             share: ShareGroupConfig::new(values),

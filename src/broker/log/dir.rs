@@ -91,7 +91,7 @@ impl LogDir {
     /// [`StorageError::Locked`] if another broker has locked it, and file system errors.
     pub fn open(file_cache: FileCache, root: &Path, holder: &str) -> Result<LogDir, StorageError> {
         let fs = file_cache.fs().clone();
-        make_root(fs.as_ref(), root).map_err(StorageError::io("making", root))?;
+        create_data_dir(fs.as_ref(), root).map_err(StorageError::io("making", root))?;
 
         let lock_path = root.join(LOCK);
         let lock = match fs.lock(&lock_path) {
@@ -518,6 +518,17 @@ impl LogDir {
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
         replace_file(self.fs(), &path, text.as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))
     }
+}
+
+/// Like [`make_root`], but a new directory is accessible only to its owner. An existing directory keeps its mode.
+pub fn create_data_dir(fs: &dyn FileSystem, root: &Path) -> io::Result<()> {
+    let is_new = fs.stat(root)?.is_none();
+    make_root(fs, root)?;
+    // Some volumes do not support permissions.
+    if is_new && let Err(error) = fs.set_access(root, None) {
+        tracing::warn!(path = %root.display(), %error, "the data directory may be readable by other users");
+    }
+    Ok(())
 }
 
 /// Creates the log directory if it is missing, and fsyncs the parent of each new directory. Otherwise, a crash could

@@ -47,6 +47,8 @@ pub struct DiskSpaceReserve {
 pub struct DiskSpaceMeasurement {
     /// The volume's free space, including the reserve file.
     pub free: u64,
+    /// The volume's size.
+    pub total: u64,
     /// The effective reserve for this volume.
     pub reserve: u64,
 }
@@ -153,11 +155,12 @@ impl DiskSpace {
             let max_reserve = if configured.is_default { volume.total / DEFAULT_RESERVE_DIVISOR } else { u64::MAX };
             DiskSpaceMeasurement {
                 free: volume.usable.saturating_add(file_len),
+                total: volume.total,
                 reserve: configured.bytes.min(max_reserve),
             }
         });
-        let DiskSpaceMeasurement { free, reserve } =
-            space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, reserve: configured.bytes });
+        let DiskSpaceMeasurement { free, reserve, .. } =
+            space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, total: u64::MAX, reserve: configured.bytes });
 
         let was_full = self.was_full();
         // A full disk needs 25% more than the reserve to recover, so that its state does not flap.
@@ -276,7 +279,10 @@ mod tests {
         fs.create_dir_all(Path::new("/d")).unwrap();
         let free = fs.volume(Path::new("/d")).unwrap().usable;
         let disk_space = DiskSpace::new(fs, "/d".into(), DiskSpaceReserve { bytes: u64::MAX, is_default: true }, false);
-        assert_eq!(disk_space.measure(), Some(DiskSpaceMeasurement { free, reserve: free / DEFAULT_RESERVE_DIVISOR }));
+        assert_eq!(
+            disk_space.measure(),
+            Some(DiskSpaceMeasurement { free, total: free, reserve: free / DEFAULT_RESERVE_DIVISOR })
+        );
         for (bytes, is_full) in [(free - 1, false), (free, true), (free - 1, true), (free / 2, false)] {
             disk_space.set_reserve(DiskSpaceReserve { bytes, is_default: false });
             assert_eq!(disk_space.was_full(), is_full, "with a reserve of {bytes} bytes");

@@ -63,6 +63,10 @@ impl MetadataImage {
 
             copy.apply(&record)?;
         }
+
+        for topic_id in excluded {
+            copy.remove_provenance(topic_id);
+        }
         Ok(copy)
     }
 

@@ -96,6 +96,11 @@ impl PartitionImage {
     pub fn is_reassigning(&self) -> bool {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
+
+    /// Returns the number of replicas, excluding those that a reassignment is still adding.
+    pub fn established_replica_count(&self) -> usize {
+        self.replicas.len().saturating_sub(self.adding.len())
+    }
 }
 
 /// The address of one of a broker's listeners.
@@ -480,6 +485,7 @@ impl MetadataImage {
             self.partition_count -= topic.partitions.len();
         }
         self.configs.remove(&(ResourceType::Topic, name));
+        self.remove_provenance(id);
         Ok(())
     }
 

@@ -13,6 +13,7 @@ mod cluster_copy;
 pub mod delegation_tokens;
 pub mod image;
 pub mod plan;
+mod provenance;
 pub mod quotas;
 pub mod records;
 mod snapshot;
@@ -23,4 +24,5 @@ mod tests;
 
 pub use image::{MetadataImage, ResourceType};
 pub use plan::ApiError;
+pub use provenance::PROVENANCE_RESOURCE;
 pub use records::MetadataRecord;

@@ -21,7 +21,7 @@ fn broker() -> Arc<ConfigValues> {
 /// Creates a cluster with one broker, whose id is 1.
 fn cluster() -> MetadataImage {
     let mut image = MetadataImage::default();
-    let records = plan::bootstrap(1);
+    let records = plan::bootstrap();
     apply(&mut image, records);
     let registration = plan::NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
     let registered = plan::register_broker(&image, &registration, false).unwrap();

@@ -84,6 +84,8 @@ enum ConnectionCloseReason {
     DrainTimeout,
     #[error("a silent broker was fenced, and librdkafka refreshes its metadata only after a disconnect")]
     Refresh,
+    #[error("its user was deleted")]
+    UserDeleted,
     #[error("one of its requests panicked")]
     Panicked,
 }
@@ -198,7 +200,8 @@ async fn process_requests<P: RequestPipeline>(
 
     let mut pipeline = P::default();
     let mut last_request_at = clock.monotonic();
-    let mut interruption = NextInterruption::new(broker.node(), permit, max_idle.map(|idle| clock.sleep(idle)));
+    let mut interruption =
+        NextInterruption::new(broker.node(), connection, permit, max_idle.map(|idle| clock.sleep(idle)));
     // The offset of a fencing that the client may not know of.
     let mut fencing_offset = None;
     // While the client is throttled, no requests are read.
@@ -273,6 +276,7 @@ async fn process_requests<P: RequestPipeline>(
             cause = interruption.wait() => {
                 match cause {
                     Interruption::Eviction => return Err(ConnectionCloseReason::Evicted),
+                    Interruption::Revocation => return Err(ConnectionCloseReason::UserDeleted),
                     Interruption::Shutdown => break,
                     Interruption::RefreshTurn(offset) if connection.needs_refresh(offset) => {
                         fencing_offset = Some(offset);
@@ -282,7 +286,7 @@ async fn process_requests<P: RequestPipeline>(
 
                 let idle = clock.monotonic().saturating_sub(last_request_at);
                 let remaining = max_idle.map(|max_idle| check_idle(idle, max_idle, !pipeline.is_empty())).transpose()?;
-                interruption = NextInterruption::new(broker.node(), permit, remaining.map(|time| clock.sleep(time)));
+                interruption = NextInterruption::new(broker.node(), connection, permit, remaining.map(|time| clock.sleep(time)));
             }
         }
     }

@@ -1,12 +1,12 @@
 //! The rare events that interrupt a connection's request loop.
 //!
-//! The loop runs at least twice per request. Polling a timer and three signals each time would take locks that all
+//! The loop runs at least twice per request. Polling a timer and four signals each time would take locks that all
 //! connections share, so they are polled only after one of them has fired.
 
 use std::future::poll_fn;
 use std::pin::Pin;
 
-use strandline_broker::LocalNode;
+use strandline_broker::{Connection, LocalNode};
 use strandline_common::clock::SleepFuture;
 use strandline_common::ids::Offset;
 use strandline_common::wake_tracker::WakeTracker;
@@ -19,6 +19,8 @@ pub(super) enum Interruption {
     IdleCheck,
     /// The listener needs the connection's slot.
     Eviction,
+    /// The connection's user was deleted.
+    Revocation,
     Shutdown,
     /// The client may need to learn of the fencing at this metadata offset.
     RefreshTurn(Offset),
@@ -33,6 +35,7 @@ pub(super) struct NextInterruption<'a> {
 impl<'a> NextInterruption<'a> {
     pub(super) fn new(
         node: &'a LocalNode,
+        connection: &'a Connection,
         permit: &'a ConnectionPermit,
         mut idle_timer: Option<SleepFuture>,
     ) -> NextInterruption<'a> {
@@ -40,6 +43,7 @@ impl<'a> NextInterruption<'a> {
             tokio::select! {
                 biased;
                 () = permit.must_close() => Interruption::Eviction,
+                () = node.wait_for_revocation(connection) => Interruption::Revocation,
                 () = node.shutdown.begun() => Interruption::Shutdown,
                 fencing_offset = node.next_refresh_turn() => Interruption::RefreshTurn(fencing_offset),
                 () = wait_for_timer(&mut idle_timer) => Interruption::IdleCheck,

@@ -7,8 +7,6 @@ use futures_util::future::BoxFuture;
 use crate::Admin;
 use crate::configs::ConfigResource;
 
-/// The default of `retention.ms`.
-pub const DEFAULT_RETENTION_MS: i64 = 7 * 24 * 3_600_000;
 /// How long a sender waits for the lookup, whose result is only used for a warning.
 pub const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 

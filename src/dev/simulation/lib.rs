@@ -223,7 +223,13 @@ impl World {
         };
 
         if keeps_eligible {
-            world.commit(plan::bootstrap(MIN_IN_SYNC));
+            let min_in_sync = strandline_metadata::MetadataRecord::Config(strandline_metadata::records::ConfigRecord {
+                resource_type: strandline_metadata::ResourceType::Broker as i8,
+                resource_name: "".into(),
+                name: "min.insync.replicas".into(),
+                value: Some(MIN_IN_SYNC.to_string().into()),
+            });
+            world.commit([plan::bootstrap(), vec![min_in_sync]].concat());
         }
         for id in NODES {
             world.start(id);

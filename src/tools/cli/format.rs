@@ -24,7 +24,7 @@ use strandline_common::clock::SystemClock;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::{ConfigValues, broker as key, listener, rules};
 use strandline_controller::{self as controller, QuorumNode};
-use strandline_log::dir::make_root;
+use strandline_log::dir::create_data_dir;
 use strandline_log::fs::RealFs;
 use strandline_log::meta_properties::MetaProperties;
 use strandline_metadata::MetadataRecord;
@@ -122,7 +122,7 @@ impl Format {
             };
             println!("Formatting {kind} {dir} with metadata.version {METADATA_VERSION}.");
 
-            make_root(fs.as_ref(), root).map_err(|error| format!("{dir}: {error}"))?;
+            create_data_dir(fs.as_ref(), root).map_err(|error| format!("{dir}: {error}"))?;
             if let Some(voters) = &voters {
                 controller::format_dir(fs.as_ref(), root, voters, &users, SystemClock::shared().now())?;
             }

@@ -20,7 +20,7 @@ const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Args)]
 pub(super) struct Serve {
-    /// Kafka server.properties file. Unset configs use Kafka's defaults. Without a file,
+    /// Kafka server.properties file. Unset configs use their defaults. Without a file,
     /// group.initial.rebalance.delay.ms is 0, so new consumer groups start immediately
     file: Option<PathBuf>,
     /// Broker config that overrides the properties file (may be repeated)
@@ -118,6 +118,7 @@ impl Serve {
                 return ran.and(stopped.map_err(Failure::from));
             }
 
+            broker.log_unlimited_retention();
             println!("strandline is ready at {}", broker.advertised().join(","));
             std::io::stdout().flush()?;
 

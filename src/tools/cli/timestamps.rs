@@ -6,7 +6,6 @@ use arrow_array::cast::AsArray;
 use arrow_array::{ArrayRef, Int64Array, RecordBatch};
 use arrow_schema::ArrowError;
 use strandline_admin::Admin;
-use strandline_admin::retention::DEFAULT_RETENTION_MS;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 use strandline_json::raw;
@@ -36,7 +35,7 @@ fn timestamp_of(object: &str, field: &str) -> Result<Option<Timestamp>, ArrowErr
 /// Warns if a record with this timestamp is already past the topic's retention period.
 pub(super) async fn warn_if_expired(admin: &Admin, topic: &str, timestamp: Timestamp) {
     let retention = admin.topic_retention(topic).await;
-    let max_age = retention.map_or(DEFAULT_RETENTION_MS, |retention| retention.max_age_ms);
+    let max_age = retention.map_or(i64::MAX, |retention| retention.max_age_ms);
     let age = admin.network().connector().clock.now().saturating_sub(timestamp);
     if age > max_age {
         eprintln!(

@@ -172,12 +172,13 @@ struct Controlled {
 impl Controlled {
     async fn execute(&mut self, request: ProcessLine<ToChild>) -> Result<(), ControlError> {
         let result = match request.message {
-            ToChild::Bind { properties, durable, cluster_id, disk, has_metrics, http } => {
+            ToChild::Bind { properties, durable, cluster_id, disk, has_metrics, http, is_owner_only } => {
                 self.settings.properties = properties;
                 self.settings.durable = durable;
                 self.settings.cluster_id = cluster_id;
                 self.settings.has_metrics = has_metrics;
                 self.settings.http_address = http;
+                self.settings.is_owner_only = is_owner_only;
                 self.settings.disk_faults = Some(self.disk.clone());
                 self.disk.set(disk);
                 self.bind().await.map(|bound| FromChild::Bound(Box::new(bound)))

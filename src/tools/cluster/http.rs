@@ -6,7 +6,7 @@
 //! | `/healthz` | 200 as long as the process responds |
 //! | `/readyz` | 200 if the node has no severe problem, otherwise 503; one line per problem |
 //! | `/readyz/in-sync` | 200 if the node has caught up since its startup and has no severe problem of its own, otherwise 503 |
-//! | `/` | the [`console`](strandline_console), if clients need no authentication |
+//! | `/` | the [`console`](strandline_console), for the clients that could also use a Kafka listener without a login |
 //!
 //! The server starts before the node joins its cluster, so that `/readyz` can report what the node is waiting for, and
 //! stops with the node. It runs on dedicated threads, because appends run on the broker's threads and a hung disk can
@@ -51,6 +51,7 @@ use tokio::sync::oneshot;
 
 use super::BrokerSettings;
 use super::running::StartError;
+use super::service_login::shares_address;
 
 /// How long in-flight responses may take after shutdown starts.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -142,7 +143,14 @@ impl HttpServer {
                 let pushed = Arc::new(Pushed(broker.node().id, Arc::downgrade(broker)));
                 let registry = registry_client(broker, settings);
                 let options = console::Options { pushed: Some(pushed), registry, ..console::Options::default() };
-                http::only_from_here(console::router(admin, options), vec![self.endpoint.host.clone()])
+                let pages = http::only_from_here(console::router(admin, options), vec![self.endpoint.host.clone()]);
+
+                let plaintext = clients.iter().filter(|server| server.spec().protocol == SecurityProtocol::Plaintext);
+                if shares_address(self.address.ip(), plaintext) {
+                    pages
+                } else {
+                    http::only_on_loopback(pages, LOOPBACK_ONLY)
+                }
             }
             None => Router::new().fallback(async || (StatusCode::NOT_FOUND, NEEDS_LOGIN)),
         };
@@ -187,6 +195,9 @@ async fn isolate_panics(
 
 const NEEDS_LOGIN: &str = "the console is disabled because this node requires authentication: run `strandline console \
                            HOST:PORT --command-config FILE`\n";
+
+const LOOPBACK_ONLY: &str = "the console accepts only local clients, because no plaintext Kafka listener shares its \
+                             address: to serve it anyway, run `strandline console HOST:PORT --http HOST:PORT`\n";
 
 /// Returns a listener that requires neither authentication nor authorization. Without such a listener the console is
 /// disabled, because it would expose records to unauthorized users.

@@ -9,8 +9,10 @@
 //! | `settings`, `running` | broker settings; bound and running brokers |
 //! | `monitor` | killing a broker that cannot continue safely |
 //! | `owner`, `shared_dir` | finding the broker that owns a data directory, or starting one |
+//! | `owner_only` | rejecting connections from other OS users |
 //! | `environment`, `providers` | settings from environment variables; Kafka's config providers |
 //! | `local`, `faults` | the local cluster; fault injection for tests |
+//! | `data_dirs` | formatting the data directories of a local cluster |
 //! | `members`, `resize` | cluster membership; adding and removing brokers at runtime |
 //! | `fork`, `snapshots` | forks and snapshots of a running cluster |
 //! | `temporary` | private temporary data directories |
@@ -36,6 +38,7 @@ mod ca;
 mod child;
 mod console;
 mod controlled;
+mod data_dirs;
 mod environment;
 mod faults;
 mod fork;
@@ -51,6 +54,8 @@ mod network;
 mod new_cluster;
 mod orders;
 pub mod owner;
+#[cfg(target_os = "linux")]
+mod owner_only;
 mod properties;
 mod providers;
 mod resize;

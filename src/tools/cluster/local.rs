@@ -25,6 +25,7 @@ use strandline_common::ids::{NodeId, Uuid};
 use strandline_common::supervisor::TASK_PANICKED;
 use strandline_config::{bucket, listener};
 use strandline_controller::QuorumNode;
+use strandline_log::dir::create_data_dir;
 use strandline_log::fs::FileSystem;
 use strandline_log::fs::faulty::DiskFault;
 use strandline_log::meta_properties::MetaProperties;
@@ -32,6 +33,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_snapshot::CopyError;
 
 use super::access::CONTROLLERS;
+use super::data_dirs::format;
 use super::links::LinkFaults;
 use super::members::{Members, Roster, check_single};
 use super::network::Network;
@@ -264,7 +266,10 @@ impl LocalCluster {
 
         let roster = Roster::read(settings.file_system.as_ref(), data_dir, count)?;
         let dirs: Vec<_> = roster.brokers.iter().map(|id| (*id, data_dir.join(format!("broker-{id}")))).collect();
-        let directories = format(settings.data_file_system().as_ref(), &dirs, None)?;
+        let fs = settings.data_file_system();
+        create_data_dir(fs.as_ref(), data_dir)
+            .map_err(|source| LocalError::DataDir { path: data_dir.to_owned(), source })?;
+        let directories = format(fs.as_ref(), &dirs, None)?;
 
         let client_listener = settings.get("inter.broker.listener.name").unwrap_or("PLAINTEXT").to_owned();
         let mut members = Vec::new();
@@ -648,53 +653,4 @@ pub(super) fn voter_count(brokers: usize) -> usize {
         3..=9 => 3,
         _ => 5,
     }
-}
-
-/// The cluster id and the directory ids of a cluster's data directories.
-pub(super) struct Directories {
-    cluster_id: String,
-    ids: Vec<Uuid>,
-}
-
-/// Formats the data directories that are new. The cluster id is `cluster_id`, else the id found in an existing
-/// directory, else random.
-pub(super) fn format(
-    fs: &dyn FileSystem,
-    dirs: &[(NodeId, PathBuf)],
-    cluster_id: Option<String>,
-) -> Result<Directories, LocalError> {
-    let read = |(_, dir): &(NodeId, PathBuf)| {
-        MetaProperties::read(fs, dir).map_err(|error| LocalError::DataDir {
-            path: dir.clone(),
-            source: std::io::Error::other(error.to_string()),
-        })
-    };
-    let existing: Vec<Option<MetaProperties>> = dirs.iter().map(read).collect::<Result<_, _>>()?;
-
-    let cluster_id = cluster_id.or_else(|| Some(existing.iter().flatten().next()?.cluster_id.clone()));
-    let cluster_id = cluster_id.unwrap_or_else(|| Uuid::random().to_string());
-    let mut ids = Vec::new();
-    for ((node_id, dir), existing) in dirs.iter().cloned().zip(existing) {
-        let meta = match existing {
-            Some(meta) => meta,
-            None => format_directory(fs, &dir, &cluster_id, node_id)?,
-        };
-        ids.push(meta.directory_id);
-    }
-    Ok(Directories { cluster_id, ids })
-}
-
-/// Creates a data directory, and writes its `meta.properties` with a new directory id.
-fn format_directory(
-    fs: &dyn FileSystem,
-    dir: &Path,
-    cluster_id: &str,
-    node_id: NodeId,
-) -> Result<MetaProperties, LocalError> {
-    let dir_error = |source| LocalError::DataDir { path: dir.to_owned(), source };
-    fs.create_dir_all(dir).map_err(dir_error)?;
-
-    let meta = MetaProperties { cluster_id: cluster_id.to_owned(), node_id, directory_id: Uuid::random() };
-    meta.write(fs, dir).map_err(|error| dir_error(std::io::Error::other(error.to_string())))?;
-    Ok(meta)
 }

@@ -15,7 +15,7 @@ use std::path::Path;
 
 use strandline_common::ids::{NodeId, Timestamp, Uuid};
 use strandline_controller::{self as controller, QuorumNode};
-use strandline_log::dir::make_root;
+use strandline_log::dir::create_data_dir;
 use strandline_log::fs::FileSystem;
 use strandline_log::meta_properties::MetaProperties;
 use strandline_metadata::MetadataRecord;
@@ -188,7 +188,7 @@ impl NewCluster {
     ) -> Result<(), InitError> {
         let voters: Vec<QuorumNode> = self.nodes.iter().map(|node| node.voter.clone()).collect();
         let root = node_dir.join("data");
-        make_root(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
+        create_data_dir(fs, &root).map_err(|error| format!("{}: {error}", root.display()))?;
         controller::format_dir(fs, &root, &voters, &self.records, now).map_err(|error| error.to_string())?;
 
         let meta = MetaProperties {
@@ -226,8 +226,6 @@ fn settings(
     let host = bracket_ipv6(&address.host);
     let client = address.port;
     let controller = address.port + 1;
-    let copies = count.min(3);
-    let in_sync = count.min(3).div_ceil(2);
     let password = password.reveal();
 
     format!(
@@ -262,13 +260,6 @@ ssl.truststore.location={path}/ca.pem
 # Users may do what ACLs allow, and these may do everything.
 authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer
 super.users=User:{BROKER};User:{ADMIN}
-
-# Each record is stored on {copies} of the nodes, and acknowledged once {in_sync} have it.
-default.replication.factor={copies}
-min.insync.replicas={in_sync}
-offsets.topic.replication.factor={copies}
-transaction.state.log.replication.factor={copies}
-transaction.state.log.min.isr={in_sync}
 "
     )
 }

@@ -224,6 +224,8 @@ pub(super) enum ToChild {
         has_metrics: bool,
         /// The address of the HTTP server.
         http: Option<String>,
+        /// Whether to accept connections only from this user and from root.
+        is_owner_only: bool,
     },
     /// Start the broker.
     Start(StartupInfo),

@@ -19,8 +19,9 @@ use strandline_network::offsets::retrying;
 use strandline_protocol::ErrorCode;
 
 use super::access::CONTROLLERS;
+use super::data_dirs::format;
 use super::fork::run_blocking;
-use super::local::{LocalCluster, LocalError, Member, format, voter_count};
+use super::local::{LocalCluster, LocalError, Member, voter_count};
 use super::members::Roster;
 use super::orders::BrokerCommand;
 use super::runner::BrokerState;

@@ -393,6 +393,7 @@ impl Subprocess {
             disk,
             has_metrics: settings.has_metrics,
             http: settings.http_address.clone(),
+            is_owner_only: settings.is_owner_only,
         };
         match self.send_startup_command(&child, command).await? {
             FromChild::Bound(bound) => Ok(*bound),

@@ -18,7 +18,7 @@ use strandline_common::os::host_name;
 use strandline_config::listener::{
     self, ConfiguredVoter, ListenerEndpoint, ListenerRole, ListenerSpec, advertised, bound,
 };
-use strandline_config::{ConfigError, ConfigValues, broker as key, rules};
+use strandline_config::{ConfigError, ConfigOwner, ConfigValues, broker as key, rules, topic};
 use strandline_controller::QuorumNode;
 use strandline_log::dir::LOCK;
 use strandline_log::fs::pinned::{DirectoryLost, PinnedDirFs};
@@ -177,6 +177,9 @@ impl BoundBroker {
             tracing::warn!("{warning}");
         }
 
+        #[cfg(target_os = "linux")]
+        let settings = super::owner_only::restrict(settings);
+
         let properties = Arc::new(properties);
         let listeners = bound(&properties, ListenerRole::Client)?;
         let mut clients = Vec::new();
@@ -202,8 +205,8 @@ impl BoundBroker {
         };
 
         let http = HttpServer::bind(&settings).await?;
-        let registry = ServiceServer::bind(Service::SchemaRegistry, &settings, &properties).await?;
-        let catalog = ServiceServer::bind(Service::IcebergCatalog, &settings, &properties).await?;
+        let registry = ServiceServer::bind(Service::SchemaRegistry, &settings, &properties, &clients).await?;
+        let catalog = ServiceServer::bind(Service::IcebergCatalog, &settings, &properties, &clients).await?;
         Ok(BoundBroker {
             settings,
             properties,
@@ -471,6 +474,22 @@ impl RunningBroker {
     /// Returns the bound address of the first client listener, or of the controller listener on a controller-only node.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Tells the operator that topics grow without bound, unless a limit is set or the node stores no topics.
+    pub fn log_unlimited_retention(&self) {
+        let values = self.broker().node().values();
+        if !listener::has_role(&values, "broker") {
+            return;
+        }
+
+        let (defaults, _) = ConfigValues::stored(ConfigOwner::topic(""), values, std::iter::empty::<(&str, &str)>());
+        if defaults.get(topic::RETENTION_MS) < 0 && defaults.get(topic::RETENTION_BYTES) < 0 {
+            tracing::info!(
+                "records are kept without a limit, until the disk is full: set log.retention.hours or \
+                 log.retention.bytes for all topics, or retention.ms for one"
+            );
+        }
     }
 
     /// Returns the address of the HTTP server, if enabled.

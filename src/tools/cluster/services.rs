@@ -31,10 +31,11 @@ use strandline_config::listener::{self, ListenerEndpoint, ListenerSpec};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_console::http;
 use strandline_security::listener::{AcceptedTlsStream, ListenerSecurity};
+use strandline_server::Server;
 
 use super::BrokerSettings;
 use super::running::StartError;
-use super::service_login::ServiceLogin;
+use super::service_login::{ServiceEndpoint, ServiceLogin};
 use super::{iceberg_catalog, schema_registry};
 
 /// The TLS handshake timeout.
@@ -119,6 +120,7 @@ impl ServiceServer {
         service: Service,
         settings: &BrokerSettings,
         properties: &ConfigValues,
+        clients: &[Server],
     ) -> Result<Option<ServiceServer>, StartError> {
         let Some(spec) = service.listener(properties)? else { return Ok(None) };
         if !listener::has_role(properties, "broker") {
@@ -134,16 +136,21 @@ impl ServiceServer {
         };
         let scheme = listener::parse(&properties.get(key).unwrap_or_default())?.name;
         let names_listener = scheme == spec.endpoint.name;
-        let login = ServiceLogin::from_config(properties, key.name(), &spec, &security, names_listener)
-            .map_err(StartError::Listeners)?;
 
         let bound = settings.transport.bind(&spec.endpoint.host, spec.endpoint.port).await;
-        match bound.and_then(|listener| listener.local_addr().map(|address| (listener, address))) {
-            Ok((listener, address)) => {
-                Ok(Some(ServiceServer { service, listener, spec, scheme, security, login, address }))
-            }
-            Err(source) => Err(StartError::Bind { endpoint: spec.endpoint, source }),
-        }
+        let (listener, address) = bound
+            .and_then(|listener| listener.local_addr().map(|address| (listener, address)))
+            .map_err(|source| StartError::Bind { endpoint: spec.endpoint.clone(), source })?;
+
+        let endpoint = ServiceEndpoint {
+            key: key.name(),
+            spec: &spec,
+            security: &security,
+            address: address.ip(),
+            names_listener,
+        };
+        let login = ServiceLogin::from_config(properties, &endpoint, clients).map_err(StartError::Listeners)?;
+        Ok(Some(ServiceServer { service, listener, spec, scheme, security, login, address }))
     }
 
     /// Returns the configured listener with the port that was actually bound.
@@ -261,6 +268,8 @@ struct VerifiedLogin {
     authorization_header: String,
     principal: Principal,
     verified_at: Duration,
+    /// How many user deletions the broker had seen before the login.
+    deletions_before: u64,
 }
 
 /// The state shared by a service's request handlers.
@@ -281,8 +290,15 @@ impl ServiceState {
     async fn authenticate(&self, broker: &Broker, client: &Client, headers: &HeaderMap) -> Option<Principal> {
         let logins = match &self.login {
             ServiceLogin::Optional => return Some(client.certificate_principal.clone().unwrap_or_default()),
-            ServiceLogin::Inherited(_) if client.certificate_principal.is_some() => {
+            ServiceLogin::Inherited { .. } if client.certificate_principal.is_some() => {
                 return client.certificate_principal.clone();
+            }
+            ServiceLogin::Inherited { admits_loopback: true, .. } if client.peer.ip().is_loopback() => {
+                // As on a loopback address, the `Host` check prevents DNS rebinding.
+                if http::refusal(headers, &[]).is_none() {
+                    return Some(Principal::default());
+                }
+                self.login.sasl()?
             }
             login => login.sasl()?,
         };
@@ -290,19 +306,23 @@ impl ServiceState {
         let header = headers.get(AUTHORIZATION)?.to_str().ok()?;
         let now = self.clock.monotonic();
         // Every request repeats the credentials, and hashing a password is slow, so a login is cached per connection.
+        let deleted_users = &broker.node().deleted_users;
         let cached = client.verified_login.lock().clone();
         if let Some(login) = cached
             && login.authorization_header == header
             && now < login.verified_at + LOGIN_CACHE_TTL
+            && !deleted_users.is_deleted_since(&login.principal, login.deletions_before)
         {
             return Some(login.principal);
         }
 
+        let deletions_before = deleted_users.count();
         let principal = broker.log_in_over_http(logins, header).await?;
         *client.verified_login.lock() = Some(VerifiedLogin {
             authorization_header: header.to_owned(),
             principal: principal.clone(),
             verified_at: now,
+            deletions_before,
         });
         Some(principal)
     }

@@ -75,6 +75,8 @@ pub struct BrokerSettings {
     pub(super) first_topics: Vec<CreateTopic>,
     /// The ID of the data directory, if other processes may take it over.
     pub(super) shared_dir: Option<SharedDirId>,
+    /// Whether the broker accepts connections only from this process's user and from root.
+    pub(super) is_owner_only: bool,
 }
 
 impl Default for BrokerSettings {
@@ -84,7 +86,7 @@ impl Default for BrokerSettings {
 }
 
 impl BrokerSettings {
-    /// Returns settings with Kafka's defaults, the machine's clock, TCP, and the real file system.
+    /// Returns settings with the default configs, the machine's clock, TCP, and the real file system.
     pub fn new() -> BrokerSettings {
         let clock = SystemClock::shared();
         BrokerSettings {
@@ -104,6 +106,7 @@ impl BrokerSettings {
             jaas_file: None,
             first_topics: Vec::new(),
             shared_dir: None,
+            is_owner_only: false,
         }
     }
 
@@ -137,11 +140,6 @@ impl BrokerSettings {
         self.set("log.dirs", &strandline_config::rules::escape_data_dir(&path.to_string_lossy()));
     }
 
-    /// Returns the configured data directories, or none if the configuration is invalid.
-    pub fn data_dirs(&self) -> Vec<String> {
-        self.values().map(|values| strandline_config::rules::data_dirs(&values)).unwrap_or_default()
-    }
-
     /// Returns whether a key is set.
     pub fn is_set(&self, key: &str) -> bool {
         self.properties.iter().any(|(known, _)| known == key)
@@ -162,7 +160,7 @@ impl BrokerSettings {
         find(ConfigScope::Broker, key).is_some()
     }
 
-    /// Returns the values of all keys, with Kafka's defaults for those that are not set.
+    /// Returns the values of all keys, with the defaults for those that are not set.
     ///
     /// # Errors
     /// An error for an invalid key or value.
@@ -188,6 +186,12 @@ impl BrokerSettings {
     /// Uses another transport.
     pub fn with_transport(mut self, transport: SharedTransport) -> BrokerSettings {
         self.transport = transport;
+        self
+    }
+
+    /// Accepts connections only from this process's user and from root. Has an effect only on Linux.
+    pub fn for_owner_only(mut self) -> BrokerSettings {
+        self.is_owner_only = true;
         self
     }
 

@@ -2,37 +2,29 @@
 //!
 //! ```text
 //! .open.lock       locked while a process looks for the brokers or starts them; also identifies the directory
-//! .unconfigured    exists from before a new directory's first startup until its retention setting is stored
 //! ```
 //!
 //! Crash: the operating system releases a process's locks, and the next process recovers the logs like any restarted
-//! broker. If `.unconfigured` remains, that process stores the retention setting.
+//! broker.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use strandline_admin::Admin;
-use strandline_admin::configs::{ConfigChange, ConfigResource};
 use strandline_broker::BrokerStartError;
-use strandline_client::{ClientError, ConnectionFactory};
 use strandline_common::blocking::in_place;
 use strandline_common::ids::NodeId;
-use strandline_config::{ConfigScope, ConfigValues};
 use strandline_log::StorageError;
-use strandline_log::dir::{LOCK, make_root};
+use strandline_log::dir::{LOCK, create_data_dir};
 use strandline_log::fs::pinned::{DirectoryLost, PinnedDirFs};
 use strandline_log::fs::{File, FileSystem, OpenMode, RealFs};
 use strandline_log::meta_properties::MetaProperties;
-use strandline_security::ClientSecurity;
-use tokio::runtime::Handle;
 
 use super::owner::{self, DirectoryOwner};
 use super::{BrokerSettings, ClusterAccess, LocalCluster, LocalError, StartError};
 
 const OPEN_LOCK: &str = ".open.lock";
-const UNCONFIGURED: &str = ".unconfigured";
 const HOST: &str = "127.0.0.1";
 
 /// Identifies a shared directory on this machine, even after it is moved. A copy of the directory has a different ID.
@@ -70,7 +62,7 @@ impl SharedDir {
     /// # Errors
     /// File system errors.
     pub fn create(path: &Path) -> io::Result<SharedDir> {
-        make_root(&*RealFs::shared(), path)?;
+        create_data_dir(&*RealFs::shared(), path)?;
         SharedDir::open(path, OpenMode::Create)
     }
 
@@ -153,31 +145,14 @@ impl SharedDir {
         Ok(if log_dirs.is_empty() { vec![self.path.clone()] } else { log_dirs })
     }
 
-    /// Starts the directory's brokers. A new directory gets unlimited retention as its default.
+    /// Starts the directory's brokers.
     async fn start(&self, brokers: usize) -> Result<LocalCluster, LocalError> {
-        // The marker stays until that default is stored, so that the next startup retries after a crash.
-        let marker = self.path.join(UNCONFIGURED);
-        if brokers == 1 && !MetaProperties::is_in(&*self.fs, &self.path) {
-            self.fs.open(&marker, OpenMode::Create).map_err(|error| self.io_error(error))?;
-        }
-        let is_unconfigured = self.fs.stat(&marker).map_err(|error| self.io_error(error))?.is_some();
-
         let free_ports = [0, 0];
         let settings = self.settings(free_ports);
-        let cluster = match NodeId::try_from(brokers).unwrap_or(NodeId::MAX) {
-            1 => self.start_single(&settings).await?,
-            count => LocalCluster::start(&settings, count, HOST, 0, &self.path).await?,
-        };
-
-        if is_unconfigured {
-            let stored = store_unlimited_retention(&cluster, settings).await.map_err(LocalError::Client);
-            if let Err(error) = stored.and_then(|()| self.fs.remove_file(&marker).map_err(|error| self.io_error(error)))
-            {
-                cluster.kill_all().await;
-                return Err(error);
-            }
+        match NodeId::try_from(brokers).unwrap_or(NodeId::MAX) {
+            1 => self.start_single(&settings).await,
+            count => LocalCluster::start(&settings, count, HOST, 0, &self.path).await,
         }
-        Ok(cluster)
     }
 
     /// Prefers the previous broker's ports, so that clients that know only its address can reconnect.
@@ -204,7 +179,7 @@ impl SharedDir {
     }
 
     fn settings(&self, [port, registry_port]: [u16; 2]) -> BrokerSettings {
-        let mut settings = BrokerSettings::new().with_metrics().with_file_system(self.fs.clone());
+        let mut settings = BrokerSettings::new().with_metrics().for_owner_only().with_file_system(self.fs.clone());
         settings.shared_dir = Some(self.id);
         settings.set_data_dir(&self.path);
         settings.set("group.initial.rebalance.delay.ms", "0");
@@ -221,22 +196,4 @@ impl SharedDir {
 
 fn owners_of(log_dirs: &[PathBuf]) -> DirectoryOwners {
     log_dirs.iter().filter_map(|log_dir| Some((log_dir.clone(), DirectoryOwner::from_dir(log_dir)?))).collect()
-}
-
-async fn store_unlimited_retention(cluster: &LocalCluster, settings: BrokerSettings) -> Result<(), ClientError> {
-    let connector = ConnectionFactory {
-        transport: settings.transport,
-        clock: settings.socket_clock,
-        runtime: Handle::current(),
-        tokens: None,
-        security: ClientSecurity::default(),
-    };
-    let servers = cluster.bootstrap_servers();
-    let (values, _) = ConfigValues::client(ConfigScope::Admin, [("bootstrap.servers", servers.as_str())])?;
-    let admin = Admin::new(connector, &values)?;
-
-    let change = ConfigChange::Set("log.retention.ms".to_owned(), "-1".to_owned());
-    let results = admin.alter_configs(&[(ConfigResource::Broker(None), vec![change])]).await;
-    admin.close();
-    results?.into_iter().try_for_each(|(_, result)| result)
 }

@@ -6,11 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::extract::connect_info::{ConnectInfo, Connected};
 use axum::extract::{Request, State};
 use axum::http::header::{HOST, ORIGIN};
 use axum::http::{HeaderMap, StatusCode};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
+use axum::serve::IncomingStream;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::{BoxStream, TransportListener};
 
@@ -28,7 +30,30 @@ pub async fn serve(
     ending: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let address = listener.local_addr()?;
-    axum::serve(AxumListener { listener, clock, address }, router).with_graceful_shutdown(ending).await
+    let service = router.into_make_service_with_connect_info::<PeerAddress>();
+    axum::serve(AxumListener { listener, clock, address }, service).with_graceful_shutdown(ending).await
+}
+
+/// The address of a connection's client.
+#[derive(Debug, Clone, Copy)]
+struct PeerAddress(SocketAddr);
+
+impl Connected<IncomingStream<'_, AxumListener>> for PeerAddress {
+    fn connect_info(stream: IncomingStream<'_, AxumListener>) -> PeerAddress {
+        PeerAddress(*stream.remote_addr())
+    }
+}
+
+/// Responds with status 403 and `reason` to every client of [`serve`] that is not on loopback.
+pub fn only_on_loopback(router: Router, reason: &'static str) -> Router {
+    router.layer(middleware::from_fn(move |request: Request, next: Next| async move {
+        let peer = request.extensions().get::<ConnectInfo<PeerAddress>>();
+        if peer.is_some_and(|ConnectInfo(PeerAddress(address))| address.ip().is_loopback()) {
+            next.run(request).await
+        } else {
+            (StatusCode::FORBIDDEN, reason).into_response()
+        }
+    }))
 }
 
 /// Adapts a [`TransportListener`] for `axum`.

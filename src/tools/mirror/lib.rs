@@ -33,6 +33,7 @@ mod groups;
 mod partition_copy;
 mod plain;
 mod promote;
+mod replicas;
 mod requests;
 mod run;
 mod summary;

@@ -281,7 +281,9 @@ impl Mirror {
                 (key::MIRROR_SYNCED_MS.name(), &self.clock().now().to_string()),
             ]));
             let configs = edits.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
-            missing.topics.push(NewTopic { configs, ..NewTopic::new(name, partitions) });
+            let source_replicas = topic.partitions.iter().map(|partition| partition.replicas.len()).min();
+            let replication_factor = source_replicas.and_then(|count| i16::try_from(count).ok());
+            missing.topics.push(NewTopic { configs, replication_factor, ..NewTopic::new(name, partitions) });
             return pending;
         };
 
@@ -304,9 +306,11 @@ impl Mirror {
     /// returns the created topics.
     async fn create_missing(
         &self,
-        missing: MissingOnTarget,
+        mut missing: MissingOnTarget,
         surveys: &mut BTreeMap<String, Surveyed>,
     ) -> Result<Vec<String>, MirrorError> {
+        self.fit_replication_factors(&mut missing.topics).await;
+
         let mut rejections = Vec::new();
         let mut created = Vec::new();
 

@@ -146,8 +146,7 @@ impl Access {
         Ok(())
     }
 
-    /// Copies the broker configs that are topic defaults. Otherwise a topic without its own retention would fall back
-    /// to one week, and lose its older records. Other broker configs may be specific to the original machines.
+    /// Copies the broker configs that are topic defaults. Other broker configs may be specific to the original machines.
     async fn add_broker_configs(&mut self, admin: &Admin) -> Result<(), ClientError> {
         let brokers = admin.describe_cluster().await?.brokers.into_iter().map(|broker| Some(broker.id));
         // `Broker(None)` holds the cluster-wide defaults, which are the only configs that are copied.

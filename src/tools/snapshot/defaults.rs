@@ -1,7 +1,7 @@
-//! Preserves the original brokers' static properties that retain records longer than Kafka's defaults.
+//! Preserves the original brokers' static properties that retain records longer than the defaults.
 //!
-//! Static properties are not part of the metadata, and without them a restored cluster would delete records at its
-//! first retention check. The snapshot manifest therefore stores them, and a restore applies them as dynamic
+//! Static properties are not part of the metadata, and without them a restored cluster would compact records at its
+//! first check. The snapshot manifest therefore stores them, and a restore applies them as dynamic
 //! cluster-wide defaults.
 
 use std::collections::BTreeMap;
@@ -12,19 +12,17 @@ use strandline_metadata::ResourceType;
 
 use super::assemble::{AssembledLogDir, CopyError};
 
-/// Each retention-related topic config, paired with the broker config that sets its default.
-const KEYS: [(&str, &str); 4] = [
-    ("retention.ms", "log.retention.ms"),
+/// Each topic config whose default can remove records, paired with the broker config that sets its default.
+const KEYS: [(&str, &str); 3] = [
     ("cleanup.policy", "log.cleanup.policy"),
     ("delete.retention.ms", "log.cleaner.delete.retention.ms"),
     ("min.compaction.lag.ms", "log.cleaner.min.compaction.lag.ms"),
 ];
 
-/// The manifest entry for a default retention that is shorter than Kafka's. A restore does not apply it.
+/// The manifest entry for the original brokers' retention limit. A restore does not apply it.
 const SHORTER_RETENTION: &str = "retention.ms";
 
-/// Returns the original brokers' retention as broker config values if it was shorter than Kafka's default, and
-/// otherwise `None`.
+/// Returns the original brokers' retention as broker config values if they had a limit, and otherwise `None`.
 pub(super) fn shorter_retention(defaults: &BTreeMap<String, String>) -> Option<ConfigValues> {
     Some(ConfigValues::broker([("log.retention.ms", defaults.get(SHORTER_RETENTION)?.as_str())]).ok()?.0)
 }
@@ -54,21 +52,21 @@ fn keeps_more(value: &str, default: &str) -> bool {
 impl AssembledLogDir {
     /// Records a topic config value that an original topic inherits from its brokers.
     pub(super) fn note_default(&mut self, key: &str, value: &str) {
+        if key == SHORTER_RETENTION && value.parse::<i64>().is_ok_and(|limit| limit >= 0) {
+            self.defaults.insert(key.to_owned(), value.to_owned());
+        }
+
         let Some((_, name)) = KEYS.iter().find(|(known, _)| *known == key) else { return };
         let plain = ConfigValues::broker(std::iter::empty::<(&str, &str)>()).ok();
         let default = plain.and_then(|(plain, _)| topic_default(&plain, key));
-        match default.filter(|default| default != value) {
-            Some(default) if keeps_more(value, &default) => {
-                _ = self.defaults.insert((*name).to_owned(), value.to_owned())
-            }
-            Some(_) if key == SHORTER_RETENTION => _ = self.defaults.insert(key.to_owned(), value.to_owned()),
-            _ => {}
+        if default.is_some_and(|default| default != value && keeps_more(value, &default)) {
+            self.defaults.insert((*name).to_owned(), value.to_owned());
         }
     }
 
     /// Records the retention-related topic defaults from the original brokers' properties.
     pub fn note_defaults(&mut self, broker: &ConfigValues) {
-        for (key, _) in KEYS {
+        for key in KEYS.map(|(key, _)| key).into_iter().chain([SHORTER_RETENTION]) {
             if let Some(value) = topic_default(broker, key) {
                 self.note_default(key, &value);
             }

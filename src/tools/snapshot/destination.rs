@@ -10,6 +10,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 pub use strandline_log::dir::WAREHOUSE;
+use strandline_log::dir::create_data_dir;
 use strandline_log::fs::{DirEntry, FileLock, FileSystem, FsyncMode, SharedFs};
 use strandline_log::meta_properties::INCOMPLETE;
 use strandline_log::ownership::{self, is_number};
@@ -72,7 +73,7 @@ impl Destination {
     pub fn claim(fs: &SharedFs, dir: &Path, durability: FsyncMode) -> Result<Destination, CopyError> {
         let marker = dir.join(INCOMPLETE);
         let file_error = || CopyError::file(dir);
-        fs.create_dir_all(dir).map_err(file_error())?;
+        create_data_dir(fs.as_ref(), dir).map_err(file_error())?;
 
         let was_interrupted = fs.stat(&marker).map_err(file_error())?.is_some();
         let not_empty = |path: PathBuf| CopyError::NotEmpty { dir: dir.to_owned(), example: path };

@@ -21,6 +21,7 @@ use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use strandline_config::{ConfigScope, ConfigValues, find};
 use strandline_log::fs::{DirEntry, FileSystem, FsyncMode, OpenMode, SharedFs, read_file, replace_file};
 use strandline_log::ownership::is_system_entry;
+use strandline_metadata::PROVENANCE_RESOURCE;
 use strandline_metadata::topic_name::METADATA_TOPIC;
 use strandline_metadata::{MetadataImage, ResourceType};
 
@@ -296,7 +297,7 @@ impl AssembledLogDir {
         let target = TargetLogDir { root: self.root.clone(), meta: identity(&cluster_id, node) };
         self.finish(fs.as_ref(), &target, &target.voters(), FsyncMode::Lazy, now)?;
 
-        let is_private = contains_secrets(&self.image);
+        let has_secrets = contains_secrets(&self.image);
         let AssembledLogDir { replicas, notes, defaults, root, .. } = self;
         let manifest = Manifest {
             cluster_id: origin.to_owned(),
@@ -308,13 +309,13 @@ impl AssembledLogDir {
             ..Manifest::default()
         };
         let manifest = seal(fs.as_ref(), &root, manifest)?;
-        publish(&workspace, is_private).map(|()| manifest)
+        publish(&workspace, has_secrets).map(|()| manifest)
     }
 }
 
 /// Returns whether the metadata contains SCRAM credentials, delegation tokens or sensitive broker configs.
 pub(super) fn contains_secrets(image: &MetadataImage) -> bool {
-    let brokers = image.resources_with_configs(ResourceType::Broker);
+    let brokers = image.resources_with_configs(ResourceType::Broker).filter(|name| *name != PROVENANCE_RESOURCE);
     let mut configs = brokers.filter_map(|broker| image.configs(ResourceType::Broker, broker)).flatten();
     // As in Kafka, an unknown key counts as sensitive. That includes per-listener overrides.
     let has_sensitive_config =
@@ -324,9 +325,13 @@ pub(super) fn contains_secrets(image: &MetadataImage) -> bool {
 }
 
 /// Moves a complete snapshot from its workspace to its final path. Only an older snapshot may be replaced.
-fn publish(workspace: &Workspace, is_private: bool) -> Result<(), CopyError> {
+///
+/// A new snapshot is private to its owner. A replacement keeps the older snapshot's mode, unless it has secrets.
+fn publish(workspace: &Workspace, has_secrets: bool) -> Result<(), CopyError> {
     let fs = workspace.fs();
     let path = workspace.path();
+    let is_private = has_secrets || fs.stat(path).map_err(CopyError::file(path))?.is_none();
+
     if workspace.is_for_archive() {
         archive::pack(fs, &workspace.snapshot_dir(), &workspace.file())?;
         workspace.keep_access(&workspace.file())?;

@@ -117,7 +117,7 @@ pub fn fetch_snapshot(
     let node = rules::node_id(values);
 
     let mut image = MetadataImage::default();
-    plan::bootstrap(1).iter().try_for_each(|record| image.apply(record))?;
+    plan::bootstrap().iter().try_for_each(|record| image.apply(record))?;
     let root = workspace.snapshot_dir();
     fs.create_dir_all(&root).map_err(CopyError::file(&root))?;
 
@@ -229,7 +229,7 @@ impl SnapshotWriter<'_> {
             }
         };
 
-        self.add_schemas(topics.is_none(), mask)?;
+        self.add_schemas(topics, mask)?;
         if let Some(mask) = mask {
             mask.check().map_err(FetchedError::Mask)?;
         }
@@ -369,7 +369,7 @@ impl SnapshotWriter<'_> {
                      compaction: {error}",
     topic.name
 ));
-                // The default retention could delete records that the source keeps.
+                // The new brokers' retention could delete records that the source keeps.
                 self.copy.image.set_config(ResourceType::Topic, &topic.name, key::RETENTION_MS.name(), Some("-1"))?;
                 continue;
             }
@@ -382,9 +382,6 @@ impl SnapshotWriter<'_> {
                 }
                 if config.source == TOPIC_CONFIG_SOURCE {
                     self.copy.image.set_config(ResourceType::Topic, &topic.name, name, value)?;
-                } else if name == key::MIN_INSYNC_REPLICAS.name() && value.is_some() {
-                    // The metadata always contains this default, which overrides the new brokers' properties.
-                    self.copy.image.set_config(ResourceType::Broker, "", name, value)?;
                 } else if let Some(value) = value {
                     self.copy.note_default(name, value);
                 }
@@ -456,19 +453,25 @@ impl SnapshotWriter<'_> {
         Ok(causes.into_iter().filter(|(ids, _)| !ids.is_empty()).map(note).collect())
     }
 
-    /// Copies the schemas registered during the snapshot, so that the copy contains every record's schema. Adds a note
-    /// instead if `_schemas` is not among the selected topics.
-    fn add_schemas(&mut self, is_whole: bool, mask: &mut Option<Mask>) -> Result<(), FetchedError> {
+    /// Copies the schemas last, so that the copy contains every record's schema. Without them, a restored registry would
+    /// reuse their ids for other schemas.
+    fn add_schemas(&mut self, topics: Option<&[String]>, mask: &mut Option<Mask>) -> Result<(), FetchedError> {
         let described = self.block_on(self.admin.describe_topics(&[SCHEMAS_TOPIC.to_owned()]))?;
-        let Some((_, Ok(topic))) = described.into_iter().next() else { return Ok(()) };
-        if !is_whole && !self.topics.contains_key(SCHEMAS_TOPIC) {
-            self.copy.notes.push(format!(
-                "the snapshot does not include the topic {SCHEMAS_TOPIC}: if values have schema ids, add it to the \
-                 topics, because a new schema would reuse one of these ids"
-            ));
-            return Ok(());
-        }
+        let topic = match described.into_iter().next() {
+            Some((_, Ok(topic))) => topic,
+            Some((_, Err(error))) if !error.is_missing_topic() => {
+                self.copy.notes.push(format!(
+                    "the snapshot does not include any schemas: if values have schema ids, grant READ on topic \
+                     {SCHEMAS_TOPIC}, because a new schema would reuse one of these ids ({error})"
+                ));
+                return Ok(());
+            }
+            _ => return Ok(()),
+        };
 
+        // A mask function expects only the topics that its caller selected.
+        let is_selected = topics.is_none_or(|topics| topics.iter().any(|name| name == SCHEMAS_TOPIC));
+        let mask = if is_selected { mask } else { &mut None };
         self.add_topic(&topic)?;
         self.add_new_records(&[topic], &CheckpointOffsets::new(), &Shutdown::new(), mask).map(drop)
     }

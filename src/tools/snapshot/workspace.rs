@@ -117,7 +117,7 @@ impl Workspace {
     /// Restricts a new snapshot to its owner, or warns if the volume does not support permissions.
     pub(super) fn make_private(&self, new: &Path) {
         if let Err(error) = self.fs.set_access(new, None) {
-            tracing::warn!(path = %self.path.display(), %error, "the snapshot's secrets may be readable by other users");
+            tracing::warn!(path = %self.path.display(), %error, "the snapshot may be readable by other users");
         }
     }
 

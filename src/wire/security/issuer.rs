@@ -70,6 +70,28 @@ impl JwksSource {
     }
 }
 
+/// Requires an expected audience and issuer, unless the settings opt out. The same keys usually sign the tokens of other
+/// services and tenants.
+fn check_expectations(
+    keys: &SecurityConfigReader<'_>,
+    expected: &ExpectedJwtClaims,
+) -> Result<(), SecurityConfigError> {
+    let missing = |name: &str, claim: &str, risk: &str| {
+        Err(SecurityConfigError(format!(
+            "sasl.oauthbearer.expected.{name} is not set, so a token {risk} could log in: set it to the {claim} claim \
+             of your tokens, or set sasl.oauthbearer.allow.unverified.{name}=true"
+        )))
+    };
+
+    if expected.audiences.is_empty() && !keys.get(key::SASL_OAUTHBEARER_ALLOW_UNVERIFIED_AUDIENCE) {
+        return missing("audience", "aud", "for another service");
+    }
+    if expected.issuer.is_none() && !keys.get(key::SASL_OAUTHBEARER_ALLOW_UNVERIFIED_ISSUER) {
+        return missing("issuer", "iss", "from another issuer");
+    }
+    Ok(())
+}
+
 /// The OAuth issuer that a listener trusts.
 #[derive(Debug)]
 pub struct OAuthIssuer {
@@ -94,6 +116,11 @@ impl OAuthIssuer {
         };
 
         let source = JwksSource::from_config(keys)?;
+        // Anyone can write any claim into an unsigned token, so checking its claims protects nothing.
+        if !matches!(source, JwksSource::UnsignedTokens) {
+            check_expectations(keys, &expected)?;
+        }
+
         let initial_keys = match &source {
             JwksSource::File(path) => read_file(path)?,
             _ => Vec::new(),

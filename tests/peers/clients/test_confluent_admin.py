@@ -192,7 +192,7 @@ def test_configs_of_the_broker_are_described(bootstrap: str) -> Transcript:
     entries = described(admin, ConfigResource(ConfigResource.Type.BROKER, node))
     requested = (
         "group.initial.rebalance.delay.ms",
-        "log.retention.hours",
+        "log.roll.hours",
         "log.segment.bytes",
         "message.max.bytes",
         "num.partitions",

@@ -54,6 +54,7 @@ def populate_broker(kafka: Broker) -> list[str]:
     admin = AdminClient(at(kafka.bootstrap))
     for future in admin.delete_records([TopicPartition("dir-cut", 0, 8)]).values():
         future.result(60)
+    create(kafka.bootstrap, "default-retention")
     wake_groups(kafka.bootstrap)
     consumer = Consumer({**at(kafka.bootstrap), "group.id": "dir"})
     consumer.commit(offsets=[TopicPartition("dir-zstd", n, 5 + n, metadata="here") for n in (0, 1)], asynchronous=False)
@@ -187,3 +188,16 @@ def test_kafka_restarts_on_a_data_dir_written_by_our_broker(tmp_path: Path) -> N
     assert add(start_strandline(tmp_path, data_dir=kafka.data_dir), "2") == [b"1", b"2"]
     assert add(start_kafka(tmp_path / "kafka"), "3") == [b"1", b"2", b"3"]
     assert add(start_strandline(tmp_path, data_dir=kafka.data_dir), "4") == [b"1", b"2", b"3", b"4"]
+
+
+def test_only_topics_from_kafka_keep_its_default_retention(kept: Kept, tmp_path: Path) -> None:
+    def retention(topic: sl.Topic) -> str | None:
+        return topic.configs()["retention.ms"].value
+
+    shutil.copytree(kept.dirs["stopped"], tmp_path / "data")
+    with sl.Cluster(tmp_path / "data") as cluster:
+        assert retention(cluster.create_topic("new")) == "-1"
+    with sl.Cluster(tmp_path / "data") as cluster:
+        assert [retention(cluster.topic(name)) for name in ("default-retention", "new")] == ["604800000", "-1"]
+    with sl.Cluster(tmp_path / "data", log_retention_hours=720) as cluster:
+        assert retention(cluster.topic("default-retention")) == "2592000000"

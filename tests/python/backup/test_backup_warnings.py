@@ -32,7 +32,7 @@ DAY = 86_400_000
         (lambda admin: admin.alter_configs(all_brokers=True, set={"message.max.bytes": 9999}), "message.max.bytes"),
         (lambda admin: admin.alter_configs(broker=1, set={"log.retention.ms": 5}), "log.retention.ms"),
         (lambda admin: admin.set_password("alice", "secret"), "passwords of alice"),
-        (lambda admin: admin.create_topic("_schemas"), "topic _schemas"),
+        (lambda admin: admin.create_topic("_schemas"), None),
     ],
 )
 def test_verify_warns_about_what_snapshot_omits(
@@ -48,8 +48,9 @@ def test_verify_warns_about_what_snapshot_omits(
 
 
 @pytest.mark.parametrize("config", [{}, {"min.insync.replicas": 1}], ids=["used", "unused"])
-def test_restored_cluster_keeps_min_insync_replicas(config: dict[str, int], tmp_path: Path) -> None:
-    with sl.Cluster(brokers=2, min_insync_replicas=2) as cluster, sl.connect(cluster.bootstrap_servers) as client:
+def test_restored_cluster_keeps_a_dynamic_min_insync_replicas(config: dict[str, int], tmp_path: Path) -> None:
+    with sl.Cluster(brokers=2) as cluster, sl.connect(cluster.bootstrap_servers) as client:
+        cluster.admin().alter_configs(all_brokers=True, set={"min.insync.replicas": 2})
         cluster.create_topic("orders", config=config)
         client.snapshot(tmp_path / "backup")
     with sl.Cluster(from_snapshot=tmp_path / "backup") as restored, restored.producer() as producer:

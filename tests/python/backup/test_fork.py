@@ -44,7 +44,7 @@ def test_fork_starts_identical_and_diverges_independently(
 
 def test_fork_inherits_users_and_has_its_own_manual_clock() -> None:
     with sl.Cluster(tls=True, users={"app": "secret"}, clock="manual") as cluster:
-        cluster.create_topic("flights")
+        cluster.create_topic("flights", retention_ms="7d")
         _fill(cluster, "flights", range(3))
         with cluster.fork() as copy:
             copy.clock.advance("30d")

@@ -136,11 +136,11 @@ def test_restore_warns_when_earlier_group_offset_was_compacted(origin: sl.Cluste
 
 
 @pytest.mark.parametrize("through_protocol", [False, True])
-def test_restore_preserves_longer_broker_level_retention(tmp_path: Path, through_protocol: bool) -> None:
-    with sl.Cluster(clock="manual", log_retention_hours=-1) as origin:
+def test_restore_applies_only_the_new_brokers_retention(tmp_path: Path, through_protocol: bool) -> None:
+    with sl.Cluster(clock="manual", log_retention_hours=1_000_000) as origin:
         sent = send(origin, "old")
         snapshot(origin, tmp_path / "backup", through_protocol)
-    assert "log.retention.ms=-1" in run("restore", tmp_path / "backup", tmp_path / "new").stderr
+    run("restore", tmp_path / "backup", tmp_path / "new")
     with sl.Cluster(tmp_path / "new") as restored:
         assert restored.topic("t").configs()["retention.ms"].value == "-1"
         assert records(restored) == sent

@@ -8,6 +8,7 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 import zstandard
 
@@ -235,3 +236,19 @@ def test_diff_reports_which_record_fields_differ(origin: sl.Cluster) -> None:
         assert [row[1:] for row in found(by="key")] == [("value", "1", "2"), (None, None, "only there")]
         with pytest.raises(ValueError, match='it must be "offset" or "key"'):
             found(by="time")
+
+
+def test_a_snapshot_of_some_topics_includes_their_schemas(tmp_path: Path) -> None:
+    def register(cluster: sl.Cluster, subject: str, schema: str) -> int:
+        url = f"{cluster.schema_registry_url}/subjects/{subject}/versions"
+        schema_id: int = httpx.post(url, json={"schema": schema}, trust_env=False).json()["id"]
+        return schema_id
+
+    with sl.Cluster(schema_registry=True) as origin, sl.connect(origin.bootstrap_servers) as client:
+        origin.create_topic("orders")
+        original_id = register(origin, "orders-value", '"string"')
+        client.snapshot(tmp_path / "backup", topics=["orders"])
+
+    with sl.Cluster(from_snapshot=tmp_path / "backup", schema_registry=True) as restored:
+        assert register(restored, "prices-value", '"long"') != original_id
+        assert register(restored, "orders-value", '"string"') == original_id

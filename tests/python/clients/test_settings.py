@@ -112,7 +112,7 @@ def test_misspelled_or_unsupported_settings_are_rejected(settings: dict[str, Any
         ("60000", "60000"),
         ("7d", "604800000"),
         (datetime.timedelta(minutes=1), "60000"),
-        (None, "604800000"),
+        (None, "-1"),
     ],
 )
 def test_duration_config_accepts_int_string_and_timedelta(value: Any, expected: str) -> None:

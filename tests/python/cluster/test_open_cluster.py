@@ -1,15 +1,12 @@
-"""`open_cluster` shares one broker per directory, and startup warns if default retention will delete old records."""
+"""`open_cluster` shares one broker per directory."""
 
 import re
 import shutil
 import subprocess
 import sys
-import time
-import warnings
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -81,19 +78,19 @@ def test_client_must_reopen_after_owning_process_dies(tmp_path: Path, kernel: su
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_an_existing_cluster_keeps_its_lifetime_and_retention(tmp_path: Path, brokers: int) -> None:
+def test_an_existing_cluster_keeps_its_lifetime(tmp_path: Path, brokers: int) -> None:
     with sl.Cluster(tmp_path, brokers=brokers) as cluster:
         with sl.open_cluster(tmp_path) as client:
             assert client.bootstrap_servers in cluster.bootstrap_servers
         cluster.create_topic("labels")
     with sl.open_cluster(tmp_path) as client:
-        assert client.topic("labels").configs()["retention.ms"].value == "604800000"
+        assert client.topics() == ["labels"]
 
 
-def test_a_new_directory_stores_unlimited_retention(tmp_path: Path) -> None:
+def test_a_new_directory_accepts_a_later_retention_limit(tmp_path: Path) -> None:
     sl.open_cluster(tmp_path / "new").close()
-    with sl.Cluster(tmp_path / "new") as cluster:
-        assert cluster.create_topic("labels").configs()["retention.ms"].value == "-1"
+    with sl.Cluster(tmp_path / "new", log_retention_hours=1) as cluster:
+        assert cluster.create_topic("labels").configs()["retention.ms"].value == "3600000"
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="open files cannot be deleted")
@@ -102,24 +99,3 @@ def test_a_deleted_directory_starts_empty(tmp_path: Path) -> None:
     shutil.rmtree(tmp_path / "data")
     with sl.open_cluster(tmp_path / "data") as client:
         assert client.topics() == []
-
-
-def test_startup_warns_about_topics_that_default_retention_will_delete(tmp_path: Path) -> None:
-    def start(**configs: Any) -> sl.Cluster:
-        return sl.Cluster(tmp_path, log_initial_task_delay_ms=3_600_000, **configs)
-
-    with start() as cluster, cluster.producer() as producer:
-        cluster.create_topic("configured", retention_ms=604_800_000)
-        cluster.create_topic("compacted", cleanup_policy="compact")
-        last_week = int(time.time() - 8 * 86_400) * 1000
-        for topic in ("old-labels", "configured"):
-            with pytest.warns(UserWarning, match="retention may delete it"):
-                producer.send(topic, "gull", key="bird", timestamp=last_week)
-        producer.send("compacted", "gull", key="bird", timestamp=last_week)
-        producer.send("recent", "gull")
-
-    warnings.simplefilter("error", UserWarning)
-    start(log_retention_hours=168).close()
-    with pytest.warns(UserWarning, match=r"these topics: old-labels\. ") as caught, start() as cluster:
-        exec(str(caught[0].message).partition(", run ")[2], {"cluster": cluster})
-    start().close()

@@ -1,4 +1,4 @@
-"""Temporary data, and snapshots that contain secrets, are private to the OS user."""
+"""Data directories, snapshots and embedded brokers are private to the OS user."""
 
 import os
 import stat
@@ -6,10 +6,13 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 import strandline as sl
+from support.backups import run
+from support.peers import NOT_PERMITTED
 
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs Unix permissions")
 
@@ -48,8 +51,11 @@ def test_a_snapshot_is_private_once_it_contains_a_secret(tmp_path: Path, suffix:
     replaced = tmp_path / f"replaced{suffix}"
     with sl.Cluster() as cluster:
         cluster.admin().alter_configs(all_brokers=True, set={"log.retention.ms": -1})
+        cluster.create_topic("wages")
         cluster.snapshot(replaced)
-        assert mode(replaced) & stat.S_IROTH
+        replaced.chmod(0o755)
+        cluster.snapshot(replaced)
+        assert mode(replaced) == 0o755
 
         if secret == "password":
             cluster.admin().set_password("ann", "fake")
@@ -58,3 +64,58 @@ def test_a_snapshot_is_private_once_it_contains_a_secret(tmp_path: Path, suffix:
         for path in (replaced, tmp_path / f"new{suffix}"):
             cluster.snapshot(path)
             assert mode(path) & 0o077 == 0
+
+
+@pytest.mark.parametrize("options", [{}, {"brokers": 2}, {"iceberg": True}, {"isolation": "process"}], ids=str)
+def test_a_new_data_directory_is_private(tmp_path: Path, options: dict[str, Any]) -> None:
+    sl.Cluster(tmp_path / "data", **options).close()
+    assert mode(tmp_path / "data") == 0o700
+
+
+def test_shared_directories_forks_snapshots_and_restores_are_private(tmp_path: Path) -> None:
+    with sl.open_cluster(tmp_path / "shared") as client:
+        client.snapshot(tmp_path / "fetched")
+    with sl.Cluster(tmp_path / "from_snapshot", from_snapshot=tmp_path / "fetched") as cluster:
+        cluster.fork(tmp_path / "fork").close()
+        cluster.snapshot(tmp_path / "copied.tar.zst")
+    run("restore", tmp_path / "copied.tar.zst", tmp_path / "restored")
+
+    for name in ("shared", "fetched", "from_snapshot", "fork", "copied.tar.zst", "restored"):
+        assert mode(tmp_path / name) & 0o077 == 0, name
+
+
+def test_an_existing_data_directory_keeps_its_mode(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    sl.Cluster(tmp_path / "data").close()
+    assert mode(tmp_path / "data") == 0o755
+
+
+# Creates a socket as another user, and sends ApiVersions version 0.
+OTHER_USER = """
+import os, socket, struct, sys
+os.setuid(65534)
+with socket.socket() as connection:
+    connection.connect(("127.0.0.1", int(sys.argv[1])))
+    try:
+        connection.sendall(struct.pack(">ihhih", 10, 18, 0, 1, -1))
+        print(bool(connection.recv(4)))
+    except ConnectionError:
+        print(False)
+"""
+
+
+def admits_other_user(client: sl.Cluster | sl.Client) -> bool:
+    port = client.bootstrap_servers.rpartition(":")[2]
+    return subprocess.check_output([sys.executable, "-c", OTHER_USER, port], text=True, timeout=60).strip() == "True"
+
+
+@pytest.mark.skipif(sys.platform != "linux" or os.geteuid() != 0, reason=f"{NOT_PERMITTED} to act as another user")
+def test_an_embedded_broker_with_a_data_directory_rejects_other_users(tmp_path: Path) -> None:
+    with sl.open_cluster(tmp_path / "shared") as client:
+        assert not admits_other_user(client)
+    for isolation in ("thread", "process"):
+        with sl.Cluster(tmp_path / "data", isolation=isolation) as cluster:
+            assert not admits_other_user(cluster)
+            assert cluster.topics() == []
+    with sl.Cluster(tmp_path / "data", listen="127.0.0.1:0") as cluster:
+        assert admits_other_user(cluster)

@@ -149,12 +149,12 @@ def test_retention_warning_tracks_topic_config_changes() -> None:
             producer.send("t", "b", timestamp=MILLIS)
 
 
-def test_old_records_warn_if_the_retention_cannot_be_read() -> None:
+@pytest.mark.filterwarnings("error")
+def test_old_records_are_sent_without_a_warning_if_the_retention_cannot_be_read() -> None:
     with sl.Cluster() as cluster, cluster.producer(linger_ms=0) as producer:
-        cluster.create_topic("t", retention_ms=-1)
+        cluster.create_topic("t")
         cluster.brokers[0].fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=1)
-        with pytest.warns(UserWarning, match="retention.ms of the topic could not be read"):
-            producer.send("t", "v", timestamp=MILLIS).result()
+        assert producer.send("t", "v", timestamp=MILLIS).result().offset == 0
 
 
 def test_a_slow_retention_lookup_is_finished_in_the_background(caplog: pytest.LogCaptureFixture) -> None:

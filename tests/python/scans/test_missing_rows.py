@@ -94,7 +94,7 @@ def test_an_idle_partition_is_not_missing_recent_rows() -> None:
 
 @pytest.mark.parametrize("cause", ["age", "size limit", "DeleteRecords"])
 def test_only_expiry_by_age_leaves_a_recent_time_range_complete(cause: str) -> None:
-    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+    with sl.Cluster(clock="manual", log_retention_hours=168) as cluster, cluster.producer() as producer:
         topic = cluster.create_topic("quiet", retention_bytes="1GiB" if cause == "size limit" else -1)
         producer.send(topic, "old").result()
         cluster.clock.advance("8d")

@@ -137,7 +137,9 @@ def test_broker_without_a_store_keeps_records_not_yet_in_the_table(tmp_path: Pat
 
 
 def test_retention_waits_for_a_table_that_another_broker_commits() -> None:
-    with sl.Cluster(brokers=2, iceberg=True, clock="manual", log_retention_check_interval_ms=1000) as cluster:
+    with sl.Cluster(
+        brokers=2, iceberg=True, clock="manual", log_retention_hours=168, log_retention_check_interval_ms=1000
+    ) as cluster:
         topic = cluster.create_topic("orders", num_partitions=2, replication_factor=1, config=TABLE)
         with cluster.producer() as producer:
             with pytest.warns(UserWarning, match="retention may delete it"):

@@ -18,8 +18,9 @@ HOUR = 3_600_000
 
 @pytest.fixture
 def cluster() -> Iterator[sl.Cluster]:
-    """A cluster with a manual clock."""
-    with sl.Cluster(clock="manual", offsets_topic_num_partitions=2) as cluster:
+    """A cluster with a manual clock, in which records and offsets expire after a week."""
+    expiry = {"log.retention.hours": 168, "offsets.retention.minutes": 10_080}
+    with sl.Cluster(clock="manual", offsets_topic_num_partitions=2, config=expiry) as cluster:
         yield cluster
 
 
@@ -313,7 +314,7 @@ def test_held_bytes_counts_deleted_topic_still_used_by_a_dataframe(cluster: sl.C
 
 
 def test_cleanup_policy_survives_a_conflicting_broker_default(tmp_path: Path) -> None:
-    old = 1_600_000_000_000  # older than the default retention
+    old = 1_600_000_000_000  # older than the retention below
     with sl.Cluster(tmp_path) as cluster:
         cluster.create_topic("accounts", cleanup_policy="compact", min_compaction_lag_ms=172_800_000)
         with cluster.producer() as producer:
@@ -321,7 +322,9 @@ def test_cleanup_policy_survives_a_conflicting_broker_default(tmp_path: Path) ->
                 producer.send("accounts", "1", key=str(number), timestamp=old)
     # The topic's minimum compaction lag exceeds the broker's new maximum, but the topic's other configs must still
     # apply.
-    with sl.Cluster(tmp_path, clock="manual", log_cleaner_max_compaction_lag_ms=86_400_000) as cluster:
+    with sl.Cluster(
+        tmp_path, clock="manual", log_retention_hours=168, log_cleaner_max_compaction_lag_ms=86_400_000
+    ) as cluster:
         cluster.clock.advance("10m")
         assert cluster.topic("accounts").scan().count() == 10
         policy = cluster.admin().describe_configs(topic="accounts")["cleanup.policy"].value

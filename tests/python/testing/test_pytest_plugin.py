@@ -240,7 +240,7 @@ def test_marker_gives_each_test_its_own_manual_clock(pytester: pytest.Pytester) 
 
         SEEN = []
 
-        @pytest.mark.kafka(clock="manual")
+        @pytest.mark.kafka(clock="manual", topic_config={"retention.ms": "7d"})
         @pytest.mark.parametrize("number", range(2))
         def test_moved(kafka_cluster, kafka_bootstrap, kafka_producer, kafka_topic, number):
             assert kafka_cluster.clock.now < dt.datetime.now(dt.timezone.utc) + dt.timedelta(days=1)

@@ -154,7 +154,7 @@ def test_redrive_warns_about_the_other_groups_of_the_topic(caplog: pytest.LogCap
 
 
 def test_redrive_progress_outlives_the_retention_of_offsets() -> None:
-    with sl.Cluster(clock="manual", log_retention_ms=-1) as cluster:
+    with sl.Cluster(clock="manual", offsets_retention_minutes=10_080) as cluster:
         topic = cluster.create_topic("orders")
         fill(cluster, topic, 1)
         dead = give_up(cluster, topic, 1)

@@ -321,7 +321,7 @@ impl Topic {
     /// --------
     /// >>> import strandline as sl
     /// >>> with sl.Cluster() as cluster:
-    /// ...     topic = cluster.create_topic("flights", retention_ms=-1)
+    /// ...     topic = cluster.create_topic("flights")
     /// ...     with cluster.producer() as producer:
     /// ...         for hour in (0, 0, 1, 3, 3, 3):
     /// ...             _ = producer.send("flights", "v", timestamp=f"2013-01-01T0{hour}:00")

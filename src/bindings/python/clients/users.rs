@@ -101,7 +101,7 @@ faces! {
             Ok(Call::new(async move { admin.set_password(&user, &password, &mechanisms, iterations).await }, nothing))
         }
 
-        /// Delete users and their credentials. Existing connections stay open.
+        /// Delete users with their credentials and delegation tokens, and close their connections.
         ///
         /// Parameters
         /// ----------

@@ -92,9 +92,10 @@ const PER_BROKER_KEYS: [&str; 8] = [
 ///     Whether brokers run in this process or in child processes. With `"process"`, `Broker.kill`,
 ///     `stop`, `pause` and `resume` send real signals. Scans then read over a socket, and brokers use
 ///     the system clock. The child processes exit when their parent exits or is killed.
-/// listen : str, default "127.0.0.1:0"
+/// listen : str, optional
 ///     Address to listen on. Port 0 picks a free port. With a fixed port, multiple brokers use
-///     consecutive ports.
+///     consecutive ports. Defaults to a free port on 127.0.0.1. On Linux, a cluster with a `data_dir`
+///     and without `listen` or `users` accepts connections only from its OS user and root.
 /// clock : {"system", "manual"}, default "system"
 ///     Use `"manual"` to test time-dependent behavior. Time is then frozen until you call
 ///     `cluster.clock.advance`.
@@ -213,7 +214,7 @@ creates_clients!(Cluster);
 impl Cluster {
     #[new]
     #[pyo3(signature = (
-        data_dir=None, *, brokers=1, isolation="thread", listen="127.0.0.1:0", clock="system", tls=false, users=None,
+        data_dir=None, *, brokers=1, isolation="thread", listen=None, clock="system", tls=false, users=None,
         protocols=None, client_certificates=false, acls=None, schema_registry=false, iceberg=false, from_snapshot=None,
         config=None, **configs
     ))]
@@ -223,7 +224,7 @@ impl Cluster {
         #[pyo3(from_py_with = arg::data_dir)] data_dir: Option<PathBuf>,
         brokers: u32,
         isolation: &str,
-        listen: &str,
+        listen: Option<&str>,
         clock: &str,
         tls: bool,
         users: Option<BTreeMap<String, String>>,
@@ -240,6 +241,9 @@ impl Cluster {
             let message = format!("brokers is {brokers}: it must be from 1 to {MAX_BROKERS}");
             return Err(errors::invalid(message));
         }
+
+        let has_chosen_listener = listen.is_some() || users.is_some();
+        let listen = listen.unwrap_or("127.0.0.1:0");
 
         log::show(py)?;
         runtime::raise_open_files_limit();
@@ -259,6 +263,7 @@ impl Cluster {
         startup::set_listeners(&mut settings, &access, listen, schema_registry, iceberg);
 
         let configs = paths::resolve_configs(convert::configs(config.as_deref(), configs)?)?;
+        let has_chosen_access = has_chosen_listener || configs.iter().any(|(key, _)| key == "listeners");
         startup::apply_configs(&mut settings, configs, brokers)?;
         if acls.is_some() || settings.is_set("authorizer.class.name") && !access.users.is_empty() {
             access.enable_authorization(&mut settings).map_err(errors::invalid)?;
@@ -282,7 +287,11 @@ impl Cluster {
             settings = settings.without_sync();
         }
 
-        let durable_dirs = temporary.is_none().then(|| startup::dirs_with_default_retention(&settings));
+        // The port must not expose more than the private data directory does.
+        if temporary.is_none() && !has_chosen_access {
+            settings = settings.for_owner_only();
+        }
+
         // Some clients need certificate files, which cannot be stored in a bucket.
         let temporary = if is_in_bucket { Some(TemporaryDir::new()?) } else { temporary };
 
@@ -310,13 +319,7 @@ impl Cluster {
             runtime::wait(py, async move { admin.create_acls(&acls).await })?.map_err(errors::client)?;
         }
 
-        let cluster = Cluster::from_parts(brokers, source.clone());
-        // A warnings filter may turn the warning into an exception, which must not leave the brokers running.
-        if let Some(Err(raised)) = durable_dirs.map(|dirs| startup::warn_of_expired(py, &source, dirs)) {
-            cluster.close(py)?;
-            return Err(raised);
-        }
-        Ok(cluster)
+        Ok(Cluster::from_parts(brokers, source))
     }
 
     /// The comma-separated `host:port` addresses that any Kafka client can connect to.

@@ -3,26 +3,19 @@
 use std::path::PathBuf;
 
 use pyo3::prelude::*;
-use strandline_python_runtime::{errors, log};
-use strandline_python_source::{ClusterSource, SharedConnection};
+use strandline_python_runtime::log;
+use strandline_python_source::ClusterSource;
 
 use crate::clients::client::Client;
-use crate::cluster::{Cluster, startup};
+use crate::cluster::Cluster;
 
 #[pymethods]
 impl Cluster {
     /// Return a client of the brokers of a shared directory, and start them if necessary.
     #[staticmethod]
     fn _open_shared(py: Python<'_>, directory: PathBuf) -> PyResult<Client> {
-        let name = directory.to_str().ok_or_else(|| errors::invalid("directory is not valid UTF-8"))?;
-        let SharedConnection { source, has_started_brokers } = ClusterSource::open_shared(py, &directory)?;
-        let client = Client::new(source.clone());
-
-        if has_started_brokers && let Err(raised) = startup::warn_of_expired(py, &source, vec![name.to_owned()]) {
-            client.close(py)?;
-            return Err(raised);
-        }
+        let source = ClusterSource::open_shared(py, &directory)?;
         log::all(py)?;
-        Ok(client)
+        Ok(Client::new(source))
     }
 }

@@ -19,7 +19,7 @@ use strandline_security::session::{self, SaslLoginProgress, SaslSession, ScramCr
 
 use crate::access::AccessControl;
 use crate::metadata::{ClusterMetadata, MetadataChangeResult};
-use crate::{Connection, ResponseAction, ResponseActionFuture};
+use crate::{Connection, LocalNode, ResponseAction, ResponseActionFuture};
 
 /// Returns whether an API may be used before a login.
 fn is_allowed_before_login(key: i16) -> bool {
@@ -51,6 +51,22 @@ impl ClusterMetadata {
     }
 }
 
+impl LocalNode {
+    /// Returns whether the user who logged in on this connection has been deleted.
+    fn is_login_revoked(&self, connection: &Connection) -> bool {
+        let since = connection.deletions_at_open;
+        self.deleted_users.count() > since && self.deleted_users.is_deleted_since(&connection.principal(), since)
+    }
+
+    /// Waits until the user who logged in on this connection is deleted. Never completes for a connection without SASL.
+    pub async fn wait_for_revocation(&self, connection: &Connection) {
+        if connection.sasl_session.is_none() {
+            return std::future::pending().await;
+        }
+        self.deleted_users.wait_until(|| self.is_login_revoked(connection)).await;
+    }
+}
+
 impl AccessControl {
     /// Handles a raw SASL message or a request that the login state forbids. Returns `None` for a permitted request.
     pub(crate) fn before_login(
@@ -59,6 +75,11 @@ impl AccessControl {
         connection: &Arc<Connection>,
         frame: &Bytes,
     ) -> Option<ResponseActionFuture> {
+        // A login can complete after its user's deletion, which `wait_for_revocation` does not notice.
+        if self.node.is_login_revoked(connection) {
+            return Some(Box::pin(std::future::ready(ResponseAction::Close("its user was deleted".to_owned()))));
+        }
+
         match login.classify_frame(frame, is_allowed_before_login, self.node.socket_clock.monotonic()) {
             session::SaslFrameKind::Request => None,
             session::SaslFrameKind::Forbidden(reason) => {

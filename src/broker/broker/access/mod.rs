@@ -4,6 +4,7 @@ pub(super) mod authorizer;
 pub(super) mod client_quotas;
 pub(super) mod connection_quotas;
 pub(super) mod delegation_tokens;
+pub(super) mod deleted_users;
 pub(super) mod logins;
 mod quota_buckets;
 

@@ -20,7 +20,6 @@ use std::time::Duration;
 use strandline_common::ids::NodeId;
 use strandline_config::alter::AlterConfigOp;
 use strandline_config::{ConfigValues, broker as key, share};
-use strandline_controller::MetadataUpdate;
 use strandline_coordinator::partition_for;
 use strandline_metadata::plan::{self, CreateTopic};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord, ResourceType};
@@ -28,13 +27,10 @@ use strandline_protocol::{ErrorCode, Str};
 
 use crate::metadata::ClusterMetadata;
 use crate::peers::controller_channel::ControllerChannel;
-use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// How long to wait for the other brokers to register, measured from when this broker joined.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// The delay before the next attempt to add replicas after a failure.
-const RETRY: Duration = Duration::from_secs(1);
 
 /// An internal topic and its settings.
 #[derive(Debug)]
@@ -113,7 +109,7 @@ pub(crate) const SHARE_STATE: InternalTopic = InternalTopic {
     write_timeout: |values| millis(values.get(share::WRITE_TIMEOUT_MS)),
 };
 
-const ALL: [&InternalTopic; 3] = [&OFFSETS, &TRANSACTIONS, &SHARE_STATE];
+pub(crate) const ALL: [&InternalTopic; 3] = [&OFFSETS, &TRANSACTIONS, &SHARE_STATE];
 
 fn millis(millis: i64) -> Duration {
     Duration::from_millis(u64::try_from(millis).unwrap_or(0))
@@ -151,23 +147,22 @@ impl InternalTopic {
         }
     }
 
-    /// Returns the number of partitions that are missing replicas, and the metadata records that add them.
-    fn add_replicas(
+    /// Returns the metadata records that add the topic's missing replicas.
+    pub(crate) fn add_replicas(
         &self,
         image: &MetadataImage,
         values: &Arc<ConfigValues>,
-    ) -> Result<(usize, Vec<MetadataRecord>), ApiError> {
+    ) -> Result<Vec<MetadataRecord>, ApiError> {
         let factor = usize::try_from((self.replication_factor)(values)).unwrap_or(1);
         let mut records = plan::add_replicas(image, self.name, factor);
-        let partitions = records.len();
 
-        if partitions > 0
+        if !records.is_empty()
             && let Some(min_in_sync) = self.raised_min_in_sync(image, values)
         {
             let change = (MIN_IN_SYNC.to_owned(), AlterConfigOp::Set(min_in_sync.to_string()));
             records.extend(plan::alter_configs(image, values, (ResourceType::Topic, self.name), vec![change])?);
         }
-        Ok((partitions, records))
+        Ok(records)
     }
 
     /// Returns the configured `min.insync.replicas` if the topic's stored value was capped at its replica count. Data
@@ -274,58 +269,5 @@ impl ClusterMetadata {
         }
         // Some voters may be controllers only and never register, hence the timeout above.
         BrokerCounts { registered, expected: factor.min(self.controller.quorum().voters.len()) }
-    }
-
-    /// Adds missing replicas of internal topics whenever a broker becomes available to host them. Runs on the active
-    /// controller.
-    pub(crate) async fn complete_internal_topics(&self) {
-        let mut updates = self.controller.subscribe();
-        while let Some(applied) = updates.recv().await {
-            let mut has_new_broker = makes_broker_available(&applied);
-            while let Ok(applied) = updates.try_recv() {
-                has_new_broker |= makes_broker_available(&applied);
-            }
-
-            while has_new_broker && self.add_missing_replicas().await.is_err() {
-                self.node.socket_clock.sleep(RETRY).await;
-            }
-        }
-    }
-
-    /// Adds replicas to internal topics that were created with fewer than their configured replication factor.
-    async fn add_missing_replicas(&self) -> Result<(), ()> {
-        let values = self.node.values();
-        for topic in ALL.into_iter().chain([&SCHEMAS]) {
-            let is_complete = |image: &MetadataImage| matches!(topic.add_replicas(image, &values), Ok((0, _)));
-            if self.read(is_complete) {
-                continue;
-            }
-
-            let values = values.clone();
-            match self.change(move |image: &MetadataImage| topic.add_replicas(image, &values)).await {
-                Ok(0) => {}
-                Ok(partitions) => {
-                    tracing::info!(partitions, "adding replicas to {}, which was created with fewer", topic.name);
-                }
-                Err(refusal) => {
-                    tracing::warn!(%refusal, "could not add replicas to {}", topic.name);
-                    return Err(());
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Returns whether these records make a broker available for replicas.
-fn makes_broker_available(applied: &MetadataUpdate) -> bool {
-    let unfences_broker = |record: &MetadataRecord| match record {
-        MetadataRecord::BrokerRegistrationChange(change) => change.fenced == -1,
-        MetadataRecord::RegisterBroker(broker) => !broker.fenced,
-        _ => false,
-    };
-    match applied {
-        MetadataUpdate::Snapshot => true,
-        MetadataUpdate::Records { records, .. } => records.iter().any(unfences_broker),
     }
 }

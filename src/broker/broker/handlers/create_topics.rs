@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 
 use strandline_config::{ConfigOwner, ConfigValues};
 use strandline_metadata::ApiError;
-use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::plan::CreateTopic;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::create_topics::{
@@ -26,6 +25,7 @@ use strandline_protocol::{ErrorCode, Str};
 use super::{ApiHandlerOutcome, ControllerHandlerResult, RequestContext, config_references, describe_configs};
 use crate::access::authorizer::AuthorizerResource;
 use crate::metadata::ClusterMetadata;
+use crate::metadata::topics::CreatedTopic;
 
 pub(super) async fn handle(
     metadata: &ClusterMetadata,
@@ -83,7 +83,7 @@ pub(super) async fn handle(
                 }
             }
             Ok(created) => CreatableTopicResult {
-                configs: (context.version >= 5).then(|| response_configs(metadata, &name, &created.configs)),
+                configs: (context.version >= 5).then(|| response_configs(metadata, &name, &created)),
                 name,
                 topic_id: created.id,
                 num_partitions: created.partitions,
@@ -125,19 +125,17 @@ fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateT
 }
 
 /// Returns the configs of a new topic.
-fn response_configs(
-    metadata: &ClusterMetadata,
-    topic: &str,
-    explicit: &ResourceConfigMap,
-) -> Vec<CreatableTopicConfigs> {
-    let (values, _) = ConfigValues::stored(ConfigOwner::topic(topic), metadata.node.values(), explicit);
-    let described = describe_configs::topic_configs(&values).into_iter().map(|config| CreatableTopicConfigs {
-        name: config.name,
-        value: config.value,
-        read_only: config.read_only,
-        config_source: config.config_source,
-        is_sensitive: config.is_sensitive,
-    });
+fn response_configs(metadata: &ClusterMetadata, topic: &str, created: &CreatedTopic) -> Vec<CreatableTopicConfigs> {
+    let (values, _) = ConfigValues::stored(ConfigOwner::topic(topic), metadata.node.values(), &created.configs);
+    let replicas = usize::try_from(created.replication_factor).unwrap_or(0);
+    let described =
+        describe_configs::topic_configs(&values, replicas).into_iter().map(|config| CreatableTopicConfigs {
+            name: config.name,
+            value: config.value,
+            read_only: config.read_only,
+            config_source: config.config_source,
+            is_sensitive: config.is_sensitive,
+        });
     described.collect()
 }
 

@@ -18,7 +18,10 @@
 use std::collections::HashSet;
 
 use strandline_common::log_levels::{self, LoggerLevel};
+use strandline_config::broker as broker_key;
 use strandline_config::{ConfigSource, ConfigValues, DescribedConfig};
+use strandline_metadata::image::PartitionImage;
+use strandline_metadata::plan;
 use strandline_metadata::{ApiError, ResourceType};
 use strandline_protocol::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
@@ -80,14 +83,14 @@ pub(super) async fn handle(
 fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> Result<Vec<DescribedConfig>, ApiError> {
     let name = &resource.resource_name;
     let mut described = match ResourceType::from_code(resource.resource_type) {
-        Some(ResourceType::Topic) => metadata.topic_values(name)?.describe_all(),
+        Some(ResourceType::Topic) => describe_topic(metadata, name)?,
         // An empty name requests the cluster-wide dynamic defaults.
         Some(ResourceType::Broker) if name.is_empty() => {
             metadata.node.values().describe_all().into_iter().filter_map(cluster_default).collect()
         }
         Some(ResourceType::Broker) => {
             metadata.check_node_id(name)?;
-            metadata.node.values().describe_all()
+            describe_broker(metadata)
         }
         Some(ResourceType::Group) => metadata.group_values(name)?.describe_all(),
         Some(ResourceType::ClientMetrics) => metadata.client_metrics_values(name)?.describe_all(),
@@ -102,6 +105,38 @@ fn describe(metadata: &ClusterMetadata, resource: &DescribeConfigsResource) -> R
         described.retain(|config| keys.iter().any(|key| *key == *config.def.name));
     }
     Ok(described)
+}
+
+/// Describes a topic, with the default `min.insync.replicas` of its least replicated partition.
+fn describe_topic(metadata: &ClusterMetadata, name: &str) -> Result<Vec<DescribedConfig>, ApiError> {
+    let mut described = metadata.topic_values(name)?.describe_all();
+    let replicas = metadata
+        .read(|image| image.topic(name)?.partitions.iter().map(PartitionImage::established_replica_count).min());
+    set_default_min_in_sync(&mut described, replicas.unwrap_or(0));
+    Ok(described)
+}
+
+/// Describes this broker, with the defaults that a topic would get now. Some tools create their topics with these values.
+fn describe_broker(metadata: &ClusterMetadata) -> Vec<DescribedConfig> {
+    let values = metadata.node.values();
+    let factor = metadata.read(|image| plan::default_replication_factor(image, &values));
+
+    let mut described = values.describe_all();
+    if !values.is_set(broker_key::DEFAULT_REPLICATION_FACTOR) {
+        set_default(&mut described, broker_key::DEFAULT_REPLICATION_FACTOR.name(), &factor.to_string());
+    }
+    set_default_min_in_sync(&mut described, usize::try_from(factor).unwrap_or(0));
+    described
+}
+
+fn set_default_min_in_sync(described: &mut [DescribedConfig], replicas: usize) {
+    set_default(described, broker_key::MIN_INSYNC_REPLICAS.name(), &plan::default_min_in_sync(replicas).to_string());
+}
+
+fn set_default(described: &mut [DescribedConfig], name: &str, value: &str) {
+    if let Some(config) = described.iter_mut().find(|config| config.def.name == name) {
+        config.set_default(value);
+    }
 }
 
 /// Returns whether the request asks for this key of the resource.
@@ -176,8 +211,10 @@ fn cluster_default(mut config: DescribedConfig) -> Option<DescribedConfig> {
 }
 
 /// Returns a topic's configs for the CreateTopics response.
-pub(super) fn topic_configs(values: &ConfigValues) -> Vec<DescribeConfigsResourceResult> {
-    values.describe_all().into_iter().map(|config| response(config, IncludedDetails::default())).collect()
+pub(super) fn topic_configs(values: &ConfigValues, replicas: usize) -> Vec<DescribeConfigsResourceResult> {
+    let mut described = values.describe_all();
+    set_default_min_in_sync(&mut described, replicas);
+    described.into_iter().map(|config| response(config, IncludedDetails::default())).collect()
 }
 
 fn response(config: DescribedConfig, include: IncludedDetails) -> DescribeConfigsResourceResult {

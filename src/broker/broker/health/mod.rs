@@ -8,6 +8,7 @@
 
 mod catch_up;
 mod controllers;
+mod disk_usage;
 mod lost_records;
 mod problems;
 mod strays;
@@ -34,6 +35,7 @@ use crate::timers::BrokerTimers;
 use crate::{Broker, disk};
 use catch_up::CatchUpState;
 pub(crate) use controllers::collect_controller_health;
+use disk_usage::TopicUsage;
 use problems::{ClusterMembershipStatus, HealthCheckContext, HealthProblemCause, SilentLeader};
 use strays::StrayDirectories;
 
@@ -58,6 +60,7 @@ pub(crate) struct HealthMonitor {
     listeners: Mutex<Vec<(Str, Arc<ListenerSecurity>)>>,
     certificates: Mutex<CertificateHealthState>,
     strays: Mutex<StrayDirectories>,
+    topic_usage: Mutex<TopicUsage>,
     catch_up: Mutex<CatchUpState>,
 }
 
@@ -109,8 +112,8 @@ impl Broker {
 
 impl HealthMonitor {
     pub(crate) fn new(partitions: Arc<LocalPartitions>) -> HealthMonitor {
-        let (listeners, certificates, strays) = Default::default();
-        HealthMonitor { partitions, listeners, certificates, strays, catch_up: Mutex::default() }
+        let (listeners, certificates, strays, topic_usage) = Default::default();
+        HealthMonitor { partitions, listeners, certificates, strays, topic_usage, catch_up: Mutex::default() }
     }
 
     /// Returns the node's current status and problems.
@@ -164,11 +167,14 @@ impl HealthMonitor {
             })
         });
 
+        let topic_usage = self.topic_usage.lock().clone();
         let context = HealthCheckContext {
             membership: self.membership_status(controller.is_some()),
             is_controller_only: self.is_controller_only(),
             max_age_ms: millis(max_age),
             is_disk_full: disk_space.was_full(),
+            is_disk_filling: space.is_some_and(|space| topic_usage.is_filling(space)),
+            retention_advice: topic_usage.advice(),
             damaged_replicas: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
             lost_logs,
             record_losses: replicas.record_losses(),
@@ -264,6 +270,8 @@ impl HealthMonitor {
                 self.count_strays().await;
             }
 
+            self.measure_topics().await;
+
             if !self.listeners.lock().is_empty() {
                 let health = self.clone();
                 node.shutdown.blocking(move || health.refresh_certificates()).await;
@@ -284,6 +292,22 @@ impl HealthMonitor {
                 tracing::info!(cause = &**cause, "a health problem was resolved");
             }
             logged = causes;
+        }
+    }
+
+    /// Measures the topics if the disk may be filling up. A data directory in an object store only caches on its disk.
+    async fn measure_topics(&self) {
+        let node = &self.partitions.node;
+        let Some(space) = self.partitions.disk_space.last_measured() else { return };
+        if node.bucket.is_some() || *node.is_disk_hung.borrow() || !self.topic_usage.lock().is_outdated(space) {
+            return;
+        }
+
+        let fs = node.data_dir_fs.clone();
+        let root = node.data_dir.clone();
+        // Failing to list the log directory is a disk failure, which is reported separately.
+        if let Some(Ok(usage)) = node.shutdown.blocking(move || TopicUsage::measure(fs.as_ref(), &root, space)).await {
+            *self.topic_usage.lock() = usage;
         }
     }
 

@@ -29,6 +29,7 @@ pub(super) enum HealthProblemCause {
     LogDamaged,
     LogRepairing,
     LogLost,
+    DiskFilling,
     DiskSlow,
     BrokerSlow,
     ClockSkew,
@@ -41,7 +42,7 @@ pub(super) enum HealthProblemCause {
 }
 
 impl HealthProblemCause {
-    pub(super) const ALL: [HealthProblemCause; 19] = [
+    pub(super) const ALL: [HealthProblemCause; 20] = [
         HealthProblemCause::StoreUnreachable,
         HealthProblemCause::NoQuorum,
         HealthProblemCause::MetadataBehind,
@@ -52,6 +53,7 @@ impl HealthProblemCause {
         HealthProblemCause::LogDamaged,
         HealthProblemCause::LogRepairing,
         HealthProblemCause::LogLost,
+        HealthProblemCause::DiskFilling,
         HealthProblemCause::DiskSlow,
         HealthProblemCause::BrokerSlow,
         HealthProblemCause::ClockSkew,
@@ -80,6 +82,7 @@ impl HealthProblemCause {
             HealthProblemCause::LogDamaged => "log-damaged",
             HealthProblemCause::LogRepairing => "log-repairing",
             HealthProblemCause::LogLost => "log-lost",
+            HealthProblemCause::DiskFilling => "disk-filling",
             HealthProblemCause::DiskSlow => "disk-slow",
             HealthProblemCause::BrokerSlow => "broker-slow",
             HealthProblemCause::ClockSkew => "clock-skew",
@@ -129,6 +132,9 @@ pub(super) struct HealthCheckContext {
     /// The age at which quorum information counts as stale.
     pub(super) max_age_ms: i64,
     pub(super) is_disk_full: bool,
+    pub(super) is_disk_filling: bool,
+    /// The largest topics and how to limit them, if they were measured.
+    pub(super) retention_advice: Option<String>,
     pub(super) is_disk_hung: bool,
     /// A description of each damaged replica.
     pub(super) damaged_replicas: Vec<String>,
@@ -196,7 +202,10 @@ fn describe(cause: HealthProblemCause, node_health: &NodeHealth, context: &Healt
                  bucket.cache.dir"
             )
         }),
-        HealthProblemCause::DiskFull => context.is_disk_full.then(|| disk_full(node_health)),
+        HealthProblemCause::DiskFull => context.is_disk_full.then(|| with_advice(disk_full(node_health), context)),
+        HealthProblemCause::DiskFilling => {
+            (context.is_disk_filling && !context.is_disk_full).then(|| with_advice(disk_filling(node_health), context))
+        }
         HealthProblemCause::DiskHangs => {
             context.is_disk_hung.then(|| format!("a write to {dir} on node {id} has stalled: check the disk"))
         }
@@ -269,6 +278,22 @@ fn disk_full(node_health: &NodeHealth) -> String {
         "the disk of node {id} is full, so it rejects writes ({dir} has {free} bytes free, with a reserve of \
          {reserve}): delete topics, shorten their retention.ms, or enlarge the disk"
     )
+}
+
+fn disk_filling(node_health: &NodeHealth) -> String {
+    let id = node_health.node_id;
+    let dir = &node_health.log_dir;
+    let headroom = strandline_common::numbers::bytes((node_health.usable_bytes - node_health.reserve_bytes).max(0));
+    format!(
+        "the disk of node {id} is filling up, and {dir} can store only {headroom} more: free up space, or enlarge the disk"
+    )
+}
+
+fn with_advice(problem: String, context: &HealthCheckContext) -> String {
+    match &context.retention_advice {
+        Some(advice) => format!("{problem}. {advice}"),
+        None => problem,
+    }
 }
 
 fn disk_slow(node_health: &NodeHealth, context: &HealthCheckContext) -> Option<String> {

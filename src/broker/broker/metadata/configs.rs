@@ -185,10 +185,8 @@ impl ClusterMetadata {
         validate_only: bool,
     ) -> MetadataChangeResult<()> {
         let node = self.node.id;
-        let min_isr = self.node.properties.get(broker::MIN_INSYNC_REPLICAS);
-        let decide = move |image: &MetadataImage| {
-            plan::update_features(image, node, &updates, min_isr).map(|records| ((), records))
-        };
+        let decide =
+            move |image: &MetadataImage| plan::update_features(image, node, &updates).map(|records| ((), records));
         for_client(self.change_or_validate(decide, validate_only).await)
     }
 

@@ -6,6 +6,7 @@
 
 pub(super) mod applied;
 pub(super) mod configs;
+mod replication_defaults;
 pub(super) mod topics;
 
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -1,11 +1,12 @@
 //! Partition and log directory metrics.
 
+use std::sync::Arc;
+
 use strandline_common::ids::{NodeId, TopicPartition};
-use strandline_config::mirror;
 use strandline_config::topic::{MIRROR_SOURCE, MIRROR_STATE};
-use strandline_config::{broker as key, topic as topic_key};
+use strandline_config::{ConfigValues, mirror};
 use strandline_metadata::image::{PartitionImage, TopicImage};
-use strandline_metadata::{MetadataImage, ResourceType};
+use strandline_metadata::{MetadataImage, plan};
 use strandline_metrics::samples::MetricSamples;
 use strandline_metrics::table::Metric;
 
@@ -19,8 +20,6 @@ struct MirrorLabels {
 /// The topic metadata needed for metrics.
 struct TopicMetricsInput {
     name: String,
-    /// `min.insync.replicas`
-    min_isr: usize,
     partitions: Vec<PartitionMetricsInput>,
     /// Set for a mirror topic.
     mirror: Option<MirrorLabels>,
@@ -32,21 +31,28 @@ struct PartitionMetricsInput {
     preferred_leader: NodeId,
     replicas: usize,
     in_sync: usize,
+    /// `min.insync.replicas`
+    min_isr: usize,
     is_reassigning: bool,
     /// Whether this broker has a replica.
     is_local: bool,
 }
 
 impl TopicMetricsInput {
-    fn from_image(image: &MetadataImage, topic: &TopicImage, default_min_isr: i32, node: NodeId) -> TopicMetricsInput {
-        let configs = image.configs(ResourceType::Topic, &topic.name);
-        let min_isr = configs.and_then(|configs| configs.get(topic_key::MIN_INSYNC_REPLICAS.name())?.parse().ok());
+    fn from_image(
+        image: &MetadataImage,
+        topic: &TopicImage,
+        broker: &Arc<ConfigValues>,
+        node: NodeId,
+    ) -> TopicMetricsInput {
+        let (values, _) = plan::topic_values(image, broker, &topic.name);
 
         let partition_input = |partition: &PartitionImage| PartitionMetricsInput {
             leader: partition.leader,
             preferred_leader: partition.replicas.first().copied().unwrap_or(-1),
             replicas: partition.replicas.len(),
             in_sync: partition.isr.len(),
+            min_isr: usize::try_from(plan::leader_min_in_sync(&values, partition)).unwrap_or(0),
             is_reassigning: partition.is_reassigning(),
             is_local: partition.replicas.contains(&node),
         };
@@ -60,7 +66,6 @@ impl TopicMetricsInput {
                 state: state.to_owned(),
             }),
             name: topic.name.clone(),
-            min_isr: usize::try_from(min_isr.unwrap_or(default_min_isr)).unwrap_or(0),
             partitions: topic.partitions.iter().map(partition_input).collect(),
         }
     }
@@ -88,10 +93,10 @@ impl LocalPartitions {
         samples.add(Metric::ScrubbedBytes, &[], self.replicas.scrubbed_bytes());
 
         let node = self.node.id;
-        let default_min_isr = self.node.values().get(key::MIN_INSYNC_REPLICAS);
+        let broker = self.node.values();
         let is_controller = self.metadata.is_active_controller();
         let mut topics: Vec<TopicMetricsInput> = self.metadata.read(|image| {
-            image.topics().map(|topic| TopicMetricsInput::from_image(image, topic, default_min_isr, node)).collect()
+            image.topics().map(|topic| TopicMetricsInput::from_image(image, topic, &broker, node)).collect()
         });
         topics.sort_unstable_by(|a, b| a.name.cmp(&b.name));
 
@@ -110,7 +115,7 @@ impl LocalPartitions {
                     continue;
                 }
                 if state.leader == node {
-                    let min_isr = topic.min_isr.min(state.replicas);
+                    let min_isr = state.min_isr.min(state.replicas);
                     counts.leaders += 1;
                     counts.under_replicated += usize::from(state.in_sync < state.replicas);
                     counts.under_min_isr += usize::from(state.in_sync < min_isr);

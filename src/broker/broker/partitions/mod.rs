@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
-use strandline_config::{broker as broker_key, topic as topic_key};
+use strandline_config::broker as broker_key;
 use strandline_log::disk_space::DiskSpace;
 use strandline_log::{LogConfig, TieredLogStart};
 use strandline_metadata::image::BrokerImage;
@@ -192,7 +192,7 @@ impl LocalPartitions {
             replicas: partition.replicas.clone(),
             isr: partition.isr.clone(),
             assignment_epoch: partition.assignment_epochs.get(&self.node.id).copied(),
-            min_in_sync_replicas: values.get(topic_key::MIN_INSYNC_REPLICAS),
+            min_in_sync_replicas: plan::leader_min_in_sync(&values, partition),
             throttled: ThrottledReplicaLists::from_config(&values).at(self.node.id, index),
             config: log_config(&values, &self.node.values()),
         })

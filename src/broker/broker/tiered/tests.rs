@@ -74,6 +74,7 @@ impl TieredBroker {
         let configs = [
             ("remote.storage.enable", "true"),
             ("segment.bytes", "1048576"),
+            ("retention.ms", "604800000"),
             ("local.retention.bytes", "1"),
             ("index.interval.bytes", "1"),
         ];

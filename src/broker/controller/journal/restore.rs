@@ -126,6 +126,7 @@ impl MetadataLog {
         written_by_kafka |= image.records().iter().any(|record| matches!(record, MetadataRecord::Other { .. }));
         if written_by_kafka {
             self.log = from_kafka::start_continuation_log(dir, &mut self.log, end_offset, now)?;
+            image.mark_topics_from_kafka();
             let skipped = image.set_next_producer_id(from_kafka::first_producer_id(now));
             skipped.map_err(|source| ControllerError::Image { offset: end_offset, source })?;
         }

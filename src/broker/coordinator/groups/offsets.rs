@@ -12,7 +12,7 @@
 //! - Metadata longer than `offset.metadata.max.bytes`, counted in UTF-16 units as in Java, gets
 //!   OFFSET_METADATA_TOO_LARGE.
 //!
-//! An offset expires after `offsets.retention.minutes`, measured from
+//! If `offsets.retention.minutes` is set, an offset expires after that time, measured from
 //! - when the group became empty, if the group had members;
 //! - the commit, if the group never had members or its consumers no longer subscribe to the topic.
 //!
@@ -338,7 +338,7 @@ impl OffsetStore {
         &self,
         group: &dyn GroupOperations,
         now: Timestamp,
-        retention_ms: i64,
+        retention_ms: Option<i64>,
         pending: &PendingTxnOffsets,
     ) -> ExpiredOffsets {
         let has_pending = pending.of_group(group.id()).next().is_some();
@@ -362,7 +362,7 @@ impl OffsetStore {
                 // Only a commit that requested its own retention time has an expiry timestamp.
                 let is_expired = match offset.expire_timestamp {
                     Some(time) => now >= time,
-                    None => now.saturating_sub(since) >= retention_ms,
+                    None => retention_ms.is_some_and(|limit| now.saturating_sub(since) >= limit),
                 };
 
                 if is_expired && !is_subscribed && !pending.contains(group.id(), topic, *partition) {

@@ -34,7 +34,7 @@ fn group_and_offset_counts(shard: &GroupCoordinatorShard) -> (usize, usize) {
 }
 
 fn config() -> GroupCoordinatorConfig {
-    let (values, _) = ConfigValues::broker::<_, &str, &str>([]).unwrap();
+    let (values, _) = ConfigValues::broker([("offsets.retention.minutes", "10080")]).unwrap();
     GroupCoordinatorConfig::new(&values)
 }
 

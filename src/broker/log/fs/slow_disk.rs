@@ -74,6 +74,7 @@ impl FileSystem for SlowDisk {
         list(dir: &Path) -> Vec<DirEntry>;
         stat(path: &Path) -> Option<FileStat>;
         create_dir_all(dir: &Path) -> ();
+        set_access(path: &Path, like: Option<&Path>) -> ();
         rename(from: &Path, to: &Path) -> ();
         reflink(file: &Path, name: &Path) -> ();
         link(file: &Path, name: &Path) -> ();

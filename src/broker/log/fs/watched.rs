@@ -111,6 +111,10 @@ impl FileSystem for ErrorReportingFs {
         self.grow(dir, || self.inner.create_dir_all(dir))
     }
 
+    fn set_access(&self, path: &Path, like: Option<&Path>) -> io::Result<()> {
+        self.inner.set_access(path, like)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.grow(from, || self.inner.rename(from, to))
     }

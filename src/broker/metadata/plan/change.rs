@@ -26,7 +26,8 @@
 use strandline_common::ids::{NodeId, Uuid};
 
 use super::failover::{NO_LEADER, change_of};
-use crate::image::{BrokerImage, MetadataImage, PartitionImage, RECOVERING, ResourceType, TopicImage};
+use super::min_isr::min_in_sync;
+use crate::image::{BrokerImage, MetadataImage, PartitionImage, RECOVERING, TopicImage};
 use crate::records::PartitionChangeRecord;
 
 /// The feature that enables eligible leader replicas (ELR).
@@ -38,13 +39,6 @@ pub(super) const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// Returns whether eligible leader replicas (ELR) are enabled.
 pub(super) fn is_elr_enabled(image: &MetadataImage) -> bool {
     image.features().get(ELIGIBLE_FEATURE).is_some_and(|level| *level > 0)
-}
-
-/// Returns a topic's `min.insync.replicas`, falling back to the cluster-wide default. Per-broker values are not allowed
-/// with ELR.
-pub(super) fn min_in_sync(image: &MetadataImage, topic: &str) -> usize {
-    let value = |kind, name| image.configs(kind, name).and_then(|configs| configs.get(MIN_IN_SYNC)?.parse().ok());
-    value(ResourceType::Topic, topic).or_else(|| value(ResourceType::Broker, "")).unwrap_or(1)
 }
 
 /// Returns `new` as the field of a change record, which is omitted if it equals `old`.
@@ -221,7 +215,8 @@ impl<'a> PartitionChangeBuilder<'a> {
 
     /// Computes the eligible leader replicas for the new ISR.
     fn find_eligible(&mut self, elr_enabled: bool) {
-        let needed = || min_in_sync(self.image, &self.topic.name).min(self.replicas.len());
+        let needed =
+            || min_in_sync(self.image, &self.topic.name, &self.replicas, &self.adding).min(self.replicas.len());
         // If the feature was disabled while the ISR was empty, the eligible replicas still have every record.
         let is_elr_disabled = !elr_enabled && !self.previous.isr.is_empty();
         if is_elr_disabled || self.isr.len() == self.replicas.len() || self.isr.len() >= needed() {

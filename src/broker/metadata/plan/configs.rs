@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::NodeId;
 use strandline_config::alter::{AlterConfigOp, apply};
-use strandline_config::{ConfigError, ConfigOwner, ConfigScope, ConfigSource, ConfigValues};
+use strandline_config::{ConfigError, ConfigOwner, ConfigScope, ConfigSource, ConfigValues, topic};
 use strandline_protocol::{ErrorCode, Str};
 
 use super::change::{MIN_IN_SYNC, is_elr_enabled};
@@ -16,7 +16,11 @@ use super::failover::change_of;
 use super::features::{KNOWS_STOPPING, MIRROR_FEATURE, supported_by_all};
 use super::{ApiError, MetadataRecordsResult};
 use crate::image::{MetadataImage, ResourceConfigMap, ResourceType, TopicImage};
+use crate::provenance::explicit_min_in_sync_record;
 use crate::records::{ConfigRecord, MetadataRecord, PartitionChangeRecord};
+
+/// Apache Kafka's default `retention.ms`.
+const KAFKA_RETENTION_MS: i64 = 7 * 86_400_000;
 
 impl From<ConfigError> for ApiError {
     fn from(error: ConfigError) -> ApiError {
@@ -49,11 +53,12 @@ pub fn broker_values(image: &MetadataImage, properties: &ConfigValues, id: NodeI
 /// Returns a topic's effective configs, layered over the broker's. Also returns an error for each invalid stored entry,
 /// which is ignored.
 pub fn topic_values(image: &MetadataImage, broker: &Arc<ConfigValues>, name: &str) -> (ConfigValues, Vec<ConfigError>) {
-    ConfigValues::stored(
-        ConfigOwner::topic(name),
-        broker.clone(),
-        image.configs(ResourceType::Topic, name).into_iter().flatten(),
-    )
+    let configs = image.configs(ResourceType::Topic, name).into_iter().flatten();
+    let (values, errors) = ConfigValues::stored(ConfigOwner::topic(name), broker.clone(), configs);
+    if image.is_from_kafka(name) {
+        return (values.with_default(topic::RETENTION_MS, KAFKA_RETENTION_MS), errors);
+    }
+    (values, errors)
 }
 
 /// Returns a group's effective configs, layered over the broker's. Invalid stored entries are ignored.
@@ -160,6 +165,9 @@ pub fn replace_configs(
     if changes_min_isr {
         // Eligible leader replicas were derived from the old minimum, so they may no longer be safe to elect.
         records.extend(forget_eligible(image, kind, name));
+        if kind == ResourceType::Broker && name.is_empty() {
+            records.push(explicit_min_in_sync_record());
+        }
     }
     Ok(records)
 }
@@ -202,7 +210,11 @@ pub(super) fn check_schema_validation(
 
 /// Clears the eligible leader replicas when `min.insync.replicas` changes, because they may be missing records that are
 /// acknowledged under the new value.
-fn forget_eligible(image: &MetadataImage, kind: ResourceType, name: &str) -> impl Iterator<Item = MetadataRecord> {
+pub(super) fn forget_eligible(
+    image: &MetadataImage,
+    kind: ResourceType,
+    name: &str,
+) -> impl Iterator<Item = MetadataRecord> {
     let is_affected = move |topic: &&TopicImage| kind == ResourceType::Broker || topic.name == name;
     image.topics().filter(is_affected).flat_map(|topic| {
         let eligible = (0..topic.partitions.len()).filter(|index| !topic.partitions[*index].eligible.is_empty());
@@ -215,7 +227,7 @@ fn forget_eligible(image: &MetadataImage, kind: ResourceType, name: &str) -> imp
 }
 
 /// Returns the record that sets or deletes a config.
-pub(super) fn config_record(kind: ResourceType, name: &str, key: &str, value: Option<&str>) -> MetadataRecord {
+pub(crate) fn config_record(kind: ResourceType, name: &str, key: &str, value: Option<&str>) -> MetadataRecord {
     MetadataRecord::Config(ConfigRecord {
         resource_type: kind as i8,
         resource_name: Str::from(name),

@@ -180,7 +180,7 @@ fn set_expiry(token: &DelegationToken, at: Timestamp) -> (Timestamp, Vec<Metadat
     (expires_at, vec![MetadataRecord::DelegationToken(changed.record())])
 }
 
-fn removal(token: &DelegationToken) -> MetadataRecord {
+pub(super) fn removal(token: &DelegationToken) -> MetadataRecord {
     MetadataRecord::RemoveDelegationToken(RemoveDelegationTokenRecord { token_id: Str::from(token.id.as_str()) })
 }
 

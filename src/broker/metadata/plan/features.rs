@@ -9,8 +9,8 @@
 //! transaction.version               2: the epoch of a producer is raised with each transaction (KIP-890)
 //! ```
 //! The rules follow Kafka's `FeatureControlManager`. This controller and every registered broker must support the new
-//! level, and a request with several features is applied atomically. Eligible leader replicas require the same
-//! `min.insync.replicas` on all brokers, so enabling that feature also sets a cluster-wide value.
+//! level, and a request with several features is applied atomically. Enabling eligible leader replicas removes any
+//! per-broker dynamic `min.insync.replicas`.
 //!
 //! A cluster created by an earlier release has no level for the newer group types. Those features are served as soon as
 //! all registered brokers support them, and the next broker registration persists their levels.
@@ -147,14 +147,11 @@ pub(super) fn finalize(image: &MetadataImage, registration: &NewBrokerRegistrati
     supported.map(|(name, level)| level_record(name, level)).collect()
 }
 
-/// Returns the initial records of a new cluster: the feature levels, and the cluster-wide `min.insync.replicas` default
-/// that eligible leader replicas require. The caller takes that value from the controller's own properties.
-pub fn bootstrap(min_in_sync_replicas: i32) -> Vec<MetadataRecord> {
-    let min = min_in_sync_replicas.to_string();
+/// Returns the initial records of a new cluster: the feature levels.
+pub fn bootstrap() -> Vec<MetadataRecord> {
     vec![
         level_record(METADATA_VERSION_FEATURE, METADATA_VERSION),
         level_record(ELIGIBLE_FEATURE, *ELIGIBLE_LEVELS.end()),
-        config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)),
         level_record(GROUP_FEATURE, *GROUP_LEVELS.end()),
         level_record(SHARE_FEATURE, *SHARE_LEVELS.end()),
         level_record(STREAMS_FEATURE, *STREAMS_LEVELS.end()),
@@ -204,16 +201,11 @@ pub struct FeatureUpdate {
     pub upgrade_type: Option<UpgradeType>,
 }
 
-/// Updates feature levels. `node` is this controller's ID, and `min_in_sync_replicas` is the value in its properties.
+/// Updates feature levels. `node` is this controller's ID.
 ///
 /// # Errors
 /// INVALID_UPDATE_VERSION, with the same message as Kafka.
-pub fn update_features(
-    image: &MetadataImage,
-    node: NodeId,
-    updates: &[FeatureUpdate],
-    min_in_sync_replicas: i32,
-) -> MetadataRecordsResult {
+pub fn update_features(image: &MetadataImage, node: NodeId, updates: &[FeatureUpdate]) -> MetadataRecordsResult {
     let mut records = Vec::new();
     for update in updates {
         let FeatureUpdate { name, level, .. } = update;
@@ -226,7 +218,7 @@ pub fn update_features(
             records.push(level_record(name, *level));
         }
         if name == ELIGIBLE_FEATURE && *level > 0 {
-            records.extend(unify_min_isr(image, min_in_sync_replicas));
+            records.extend(remove_per_broker_min_isr(image));
         }
     }
     Ok(records)
@@ -293,23 +285,19 @@ fn is_supported(level: i16, who: impl Fn() -> String, range: Option<RangeInclusi
     }
 }
 
-/// Returns the records that give all brokers the same `min.insync.replicas` (Kafka's "ELR safety records"). The number
-/// of replicas required to acknowledge a record must not depend on which broker leads.
-fn unify_min_isr(image: &MetadataImage, min_in_sync_replicas: i32) -> impl Iterator<Item = MetadataRecord> {
+/// Returns the records that remove each broker's own dynamic `min.insync.replicas`, which the controller does not
+/// consider when it computes eligible leader replicas.
+fn remove_per_broker_min_isr(image: &MetadataImage) -> impl Iterator<Item = MetadataRecord> {
     let has_minimum =
         |name: &str| image.configs(ResourceType::Broker, name).is_some_and(|configs| configs.contains_key(MIN_IN_SYNC));
-    let min = min_in_sync_replicas.to_string();
 
     // The empty resource name stands for the cluster-wide broker default.
-    let cluster_wide = (!has_minimum("")).then(|| config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some(&min)));
     let mut overridden: Vec<&str> = image
         .resources_with_configs(ResourceType::Broker)
         .filter(|name| !name.is_empty() && has_minimum(name))
         .collect();
     overridden.sort_unstable();
-    cluster_wide
-        .into_iter()
-        .chain(overridden.into_iter().map(|name| config_record(ResourceType::Broker, name, MIN_IN_SYNC, None)))
+    overridden.into_iter().map(|name| config_record(ResourceType::Broker, name, MIN_IN_SYNC, None))
 }
 
 fn level_record(name: &str, level: i16) -> MetadataRecord {

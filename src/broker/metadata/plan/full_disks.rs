@@ -9,8 +9,9 @@
 
 use strandline_common::ids::NodeId;
 
-use super::change::{PartitionChangeBuilder, min_in_sync};
+use super::change::PartitionChangeBuilder;
 use super::failover::{change_of, first_ready};
+use super::min_isr::min_in_sync;
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::{BrokerRegistrationChangeRecord, MetadataRecord, PartitionChangeRecord};
 use crate::topic_name::is_internal;
@@ -36,7 +37,7 @@ fn shortage_of(image: &MetadataImage, topic: &str, partition: &PartitionImage) -
         return None;
     }
 
-    let needed = min_in_sync(image, topic).min(partition.replicas.len()).max(1);
+    let needed = min_in_sync(image, topic, &partition.replicas, &partition.adding).min(partition.replicas.len()).max(1);
     let healthy_count = partition.isr.iter().filter(|id| !full_brokers.contains(id)).count();
     Some(DiskFullReplicas { full_brokers, has_enough: healthy_count >= needed })
 }

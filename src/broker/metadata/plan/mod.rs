@@ -13,6 +13,7 @@ mod failover;
 mod features;
 mod full_disks;
 mod heartbeat;
+mod min_isr;
 mod placement;
 mod reassign;
 mod recovery;
@@ -27,6 +28,7 @@ pub use balance::prefer_leaders;
 pub use brokers::{
     NewBrokerRegistration, ProducerIdBlock, allocate_producer_ids, elect_leaders, register_broker, unregister_broker,
 };
+pub(crate) use configs::config_record;
 pub use configs::{
     alter_configs, apply_changes, broker_values, client_metrics_values, group_values, replace_configs, topic_values,
 };
@@ -44,10 +46,11 @@ pub use features::{
 };
 pub use full_disks::{DiskFullReplicas, report_disk_state, shortage};
 pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};
+pub use min_isr::{default_min_in_sync, leader_min_in_sync, min_in_sync_feature, remove_copied_min_in_sync};
 pub use reassign::{ReassignmentTarget, reassign};
 pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
 pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};
-pub use replicas::add_replicas;
+pub use replicas::{add_default_replicas, add_replicas, default_replication_factor, topics_awaiting_replicas};
 pub use scram::{AlterScramResults, NewScramCredential, ScramCredentialChange, alter_scram, credential_record};
 pub use slow_brokers::{HandoverScope, check_stays_aside, step_aside};
 pub use topics::{CreateTopic, create_partitions, create_topic, delete_topic};

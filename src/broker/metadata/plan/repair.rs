@@ -14,8 +14,8 @@ use std::collections::HashMap;
 
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicIdPartition, Uuid};
 
-use super::change::min_in_sync;
 use super::failover::{change_of, first_ready};
+use super::min_isr::min_in_sync;
 use crate::image::{MetadataImage, PartitionImage, TopicImage};
 use crate::records::{MetadataRecord, PartitionChangeRecord};
 
@@ -132,7 +132,8 @@ impl CorruptReplicaReports {
 
 /// Returns whether the ISR stays large enough without `broker`. The minimum is capped at the number of other replicas.
 fn may_leave(image: &MetadataImage, topic: &TopicImage, partition: &PartitionImage, broker: NodeId) -> bool {
-    let needed = min_in_sync(image, &topic.name).min(partition.replicas.len() - 1);
+    let needed =
+        min_in_sync(image, &topic.name, &partition.replicas, &partition.adding).min(partition.replicas.len() - 1);
     !partition.isr.contains(&broker) || partition.isr.len() > needed
 }
 

@@ -3,10 +3,64 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::NodeId;
+use strandline_config::{ConfigValues, broker as key};
 
 use super::reassign::{ReassignmentTarget, reassign};
 use crate::image::{BrokerImage, MetadataImage, PartitionImage};
+use crate::provenance::default_replicas_record;
 use crate::records::MetadataRecord;
+
+/// Returns the replication factor of a new topic that specifies none. Unless `default.replication.factor` is set, it is
+/// capped at the number of brokers that can host replicas, including brokers that are down.
+pub fn default_replication_factor(image: &MetadataImage, broker: &ConfigValues) -> i32 {
+    let factor = broker.get(key::DEFAULT_REPLICATION_FACTOR);
+    if broker.is_set(key::DEFAULT_REPLICATION_FACTOR) {
+        return factor;
+    }
+    let brokers = image.brokers().filter(|broker| !image.is_cordoned(broker.id)).count();
+    factor.min(i32::try_from(brokers).unwrap_or(i32::MAX)).max(1)
+}
+
+/// Returns the topics that took the default replication factor while there were too few brokers for it.
+pub fn topics_awaiting_replicas(image: &MetadataImage) -> Vec<String> {
+    let awaiting = image.topics().filter(|topic| image.default_replicas(topic.id).is_some());
+    awaiting.map(|topic| topic.name.clone()).collect()
+}
+
+/// Adds replicas to one of the [`topics_awaiting_replicas`]. The topic stops waiting once it has reached the default, or
+/// if a user has changed its replication factor.
+pub fn add_default_replicas(image: &MetadataImage, topic: &str, broker: &ConfigValues) -> Vec<MetadataRecord> {
+    let Some(topic) = image.topic(topic) else { return Vec::new() };
+    let Some(given) = image.default_replicas(topic.id) else { return Vec::new() };
+    let factor = usize::try_from(broker.get(key::DEFAULT_REPLICATION_FACTOR)).unwrap_or(1);
+
+    let current = topic.partitions.iter().map(|partition| kept_replicas(partition).len()).min();
+    if current != Some(given) {
+        return vec![default_replicas_record(topic.id, None)];
+    }
+
+    let brokers = available_brokers(image);
+    let reachable_count = |partition: &PartitionImage| {
+        let kept = kept_replicas(partition);
+        kept.len() + brokers.iter().filter(|broker| !kept.contains(&broker.id)).count()
+    };
+    let reached = topic.partitions.iter().map(reachable_count).min().unwrap_or(given);
+
+    let mut records = add_replicas(image, &topic.name, factor);
+    if reached != given {
+        records.push(default_replicas_record(topic.id, (reached < factor).then_some(reached)));
+    }
+    records
+}
+
+fn available_brokers(image: &MetadataImage) -> Vec<&BrokerImage> {
+    image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect()
+}
+
+/// Returns a partition's replicas, except those that a reassignment removes.
+fn kept_replicas(partition: &PartitionImage) -> Vec<NodeId> {
+    partition.replicas.iter().copied().filter(|node| !partition.removing.contains(node)).collect()
+}
 
 /// Adds replicas to each partition of `topic` until it has `factor` replicas or no suitable broker is left.
 ///
@@ -14,13 +68,7 @@ use crate::records::MetadataRecord;
 /// topic. Preferred leaders are spread too, because a topic created on a single broker has all its leaders there.
 pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
     let Some(topic_image) = image.topic(topic) else { return Vec::new() };
-    let brokers: Vec<&BrokerImage> =
-        image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect();
-
-    // Replicas that a reassignment removes do not count.
-    let kept_replicas = |partition: &PartitionImage| -> Vec<NodeId> {
-        partition.replicas.iter().copied().filter(|node| !partition.removing.contains(node)).collect()
-    };
+    let brokers = available_brokers(image);
 
     let mut replica_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in topic_image.partitions.iter().flat_map(kept_replicas) {
@@ -91,6 +139,45 @@ mod tests {
             assert!((2..=3).contains(&held), "{all:?}");
         }
         assert_eq!(add_replicas(&image, "t", 3), [], "they are on their way");
+    }
+
+    /// Returns five brokers, of which only the first `running` are unfenced, and a topic with one replica by default.
+    fn awaiting_cluster(running: NodeId) -> MetadataImage {
+        let mut image = cluster(&[&[1]]);
+        for node in running + 1..=5 {
+            fence(&mut image, node);
+        }
+        let mark = default_replicas_record(image.topic("t").unwrap().id, Some(1));
+        apply(&mut image, vec![mark]);
+        image
+    }
+
+    fn grow(image: &mut MetadataImage) -> usize {
+        let records = add_default_replicas(image, "t", &ConfigValues::broker([("node.id", "1")]).unwrap().0);
+        apply(image, records);
+        replicas(image)[0].len()
+    }
+
+    #[test]
+    fn a_topic_that_took_the_default_grows_to_three_replicas() {
+        let mut image = awaiting_cluster(1);
+        assert_eq!(grow(&mut image), 1);
+        for (node, expected) in [(2, 2), (3, 3), (4, 3)] {
+            unfence(&mut image, node);
+            assert_eq!(grow(&mut image), expected);
+        }
+        assert!(topics_awaiting_replicas(&image).is_empty());
+    }
+
+    #[test]
+    fn a_replication_factor_that_a_user_chose_later_is_kept() {
+        let mut image = awaiting_cluster(5);
+        let request =
+            ReassignmentTarget { topic: "t".into(), partition: 0, target: Some(vec![1, 2]), may_change_factor: true };
+        let records = reassign(&image, &request).unwrap();
+        apply(&mut image, records);
+        assert_eq!(grow(&mut image), 2);
+        assert!(topics_awaiting_replicas(&image).is_empty());
     }
 
     #[test]

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use strandline_common::principal::Principal;
 use strandline_protocol::{ErrorCode, Str};
 use strandline_security::sasl::scram::{MIN_ITERATIONS, StoredScramCredential};
 
 use super::ApiError;
+use super::delegation_tokens::removal;
 use crate::image::{MetadataImage, scram_hash};
 use crate::records::{MetadataRecord, RemoveUserScramCredentialRecord, UserScramCredentialRecord};
 
@@ -67,7 +69,25 @@ pub fn alter_scram(
         };
         results.push((user, result));
     }
+
+    records.extend(remove_tokens_of_deleted_users(image, &records));
     (results, records)
+}
+
+/// Removes the delegation tokens of each user whose last credential is removed by `changes`. A token would otherwise
+/// let the deleted user log in again.
+fn remove_tokens_of_deleted_users(image: &MetadataImage, changes: &[MetadataRecord]) -> Vec<MetadataRecord> {
+    let mut records = Vec::new();
+    for change in changes {
+        let MetadataRecord::RemoveUserScram(removed) = change else { continue };
+        let has_other_credential =
+            image.scram_users().any(|user| *user.name == *removed.name && user.mechanism != removed.mechanism);
+        if !has_other_credential {
+            let owner = Principal::user(removed.name.to_string());
+            records.extend(image.delegation_tokens().iter().filter(|token| token.owner == owner).map(removal));
+        }
+    }
+    records
 }
 
 /// Validates a change, and returns the record that sets the credential, or deletes it if there is no new one.

@@ -10,8 +10,9 @@ use strandline_common::ids::NodeId;
 use strandline_protocol::ErrorCode;
 
 use super::ApiError;
-use super::change::{MIN_IN_SYNC, min_in_sync};
+use super::change::MIN_IN_SYNC;
 use super::failover::{AlterIsr, change_of, first_ready};
+use super::min_isr::stored_min_in_sync;
 use crate::image::{MetadataImage, TopicImage};
 use crate::records::{MetadataRecord, PartitionChangeRecord};
 
@@ -69,7 +70,7 @@ pub fn check_stays_aside(
 
 fn isr_floor(image: &MetadataImage, topic: &str, default_min_isr: usize) -> usize {
     let fallback = if image.topic_config(topic, MIN_IN_SYNC).is_some() { 0 } else { default_min_isr };
-    min_in_sync(image, topic).max(fallback).max(2)
+    stored_min_in_sync(image, topic).unwrap_or(0).max(fallback).max(2)
 }
 
 /// Moves the leadership away from the slow broker `id`, and removes the broker from the ISR if at least `floor` other

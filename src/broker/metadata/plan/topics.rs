@@ -10,8 +10,9 @@ use strandline_config::{ConfigValues, broker as broker_key, mirror, tiered, topi
 use strandline_protocol::{ErrorCode, Str};
 
 use super::features::{KNOWS_MIRRORING, MIRROR_FEATURE, supported_by_all};
-use super::{ApiError, MetadataRecordsResult, configs, placement};
+use super::{ApiError, MetadataRecordsResult, configs, default_replication_factor, placement};
 use crate::image::{BrokerImage, MetadataImage, ResourceConfigMap, ResourceType, TopicImage};
+use crate::provenance::default_replicas_record;
 use crate::records::{MetadataRecord, PartitionRecord, RemoveTopicRecord, TopicRecord};
 use crate::topic_name;
 
@@ -95,6 +96,12 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
     let config =
         |(key, value): (&String, &String)| configs::config_record(ResourceType::Topic, &request.name, key, Some(value));
     records.extend(request.configs.iter().map(config));
+
+    let takes_default = request.assignments.is_empty() && request.replication_factor == -1;
+    let factor = default_replication_factor(image, broker);
+    if takes_default && factor < broker.get(broker_key::DEFAULT_REPLICATION_FACTOR) {
+        records.push(default_replicas_record(id, usize::try_from(factor).ok()));
+    }
 
     for (index, replicas) in assignments.into_iter().enumerate() {
         let mut record = partition(image, id, index, replicas)?;
@@ -224,7 +231,7 @@ fn assign(image: &MetadataImage, request: &CreateTopic, broker: &ConfigValues) -
     })?;
 
     let factor = match request.replication_factor {
-        -1 => broker.get(broker_key::DEFAULT_REPLICATION_FACTOR),
+        -1 => default_replication_factor(image, broker),
         factor => i32::from(factor),
     };
     let factor = usize::try_from(factor).ok().filter(|count| *count > 0).ok_or_else(|| {

@@ -44,6 +44,8 @@ pub(super) struct ClusterDiagnostics {
     pub(super) has_named_topics: bool,
     /// The topics in scope, or all topics if there is no scope, sorted by name.
     pub(super) topics: Vec<TopicDiagnostics>,
+    /// The brokers' `default.replication.factor`, if it was fetched.
+    pub(super) default_replication_factor: Option<usize>,
     /// The open transactions that hold back the last stable offset in these topics.
     pub(super) transactions: Vec<OpenTransaction>,
     /// The group being examined, if any.

@@ -176,6 +176,7 @@ impl<'a> DiagnosticsCollector<'a> {
         // Committed offsets are fetched before end offsets, so that a healthy group never appears to be past the end of
         // the log.
         diagnostics.topics = self.topics_in_scope(view, diagnostics.group.as_ref()).await;
+        diagnostics.default_replication_factor = self.default_replication_factor(&diagnostics).await;
         self.add_offsets(view, &mut diagnostics).await;
         diagnostics.transactions = self.open_transactions(&diagnostics).await;
         self.resample_group(&mut diagnostics).await;
@@ -366,6 +367,21 @@ impl<'a> DiagnosticsCollector<'a> {
             Some((topic.name?.to_string(), TopicAccess { error_code: topic.error_code, permissions }))
         });
         Ok(details.collect())
+    }
+
+    /// Fetches `default.replication.factor` from a reachable broker, if any topic could have more replicas.
+    async fn default_replication_factor(&self, diagnostics: &ClusterDiagnostics) -> Option<usize> {
+        let mut partitions = diagnostics.topics.iter().flat_map(TopicDiagnostics::partitions);
+        if partitions.all(|(_, partition)| partition.replicas.len() >= diagnostics.brokers.len()) {
+            return None;
+        }
+
+        let (broker, _) = diagnostics.brokers.iter().find(|(_, check)| check.failure.is_none())?;
+        let resources = [ConfigResource::Broker(Some(*broker))];
+        let (_, configs) =
+            self.with_timeout("the configs", self.admin.describe_configs(&resources)).await.ok()?.pop()?;
+        let config = configs.ok()?.into_iter().find(|config| config.name == "default.replication.factor")?;
+        config.value?.parse().ok()
     }
 
     /// Fetches `min.insync.replicas` and the mirror state for topics that are in scope or under-replicated.

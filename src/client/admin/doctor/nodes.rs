@@ -20,6 +20,7 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
             "link-cut" => DiagnosticCode::LinkCut,
             "two-voters" => DiagnosticCode::TwoVoters,
             "disk-full" => DiagnosticCode::DiskFull,
+            "disk-filling" => DiagnosticCode::DiskFilling,
             "disk-slow" => DiagnosticCode::DiskSlow,
             "broker-slow" => DiagnosticCode::BrokerSlow,
             "clock-skew" => DiagnosticCode::ClockDiffers,

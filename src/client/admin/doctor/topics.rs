@@ -32,6 +32,40 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         }
     }
     check_replicas(diagnostics, report);
+    check_replication_factors(diagnostics, report);
+}
+
+/// Reports the topics that have fewer replicas than the default, with the command that adds replicas to the first one.
+fn check_replication_factors(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticReport) {
+    let Some(default) = diagnostics.default_replication_factor else { return };
+    let factor = default.min(diagnostics.brokers.len());
+    let has_few_replicas = |topic: &&TopicDiagnostics| {
+        // Internal topics have their own replication factor settings.
+        topic.metadata.as_ref().is_ok_and(|metadata| !metadata.internal)
+            && topic.partitions().any(|(_, partition)| partition.replicas.len() < factor)
+    };
+    let topics: Vec<&TopicDiagnostics> = diagnostics.topics.iter().filter(has_few_replicas).collect();
+    let Some(first) = topics.first() else { return };
+
+    // The current replicas come first, so that the fewest records are copied.
+    let current = first.partitions().flat_map(|(_, partition)| partition.replicas.iter().copied());
+    let is_running = |id: &NodeId| diagnostics.brokers.iter().any(|(running, _)| running == id);
+    let mut replicas: Vec<String> = Vec::new();
+    for id in current.filter(is_running).chain(diagnostics.brokers.iter().map(|(id, _)| *id)) {
+        if replicas.len() < factor && !replicas.contains(&id.to_string()) {
+            replicas.push(id.to_string());
+        }
+    }
+
+    let text = format!(
+        "Fewer than the default of {factor} replicas protect {} ({}): add replicas to each (`strandline topics reassign \
+         {} --replicas {} --wait`).",
+        counted(topics.len(), "topic"),
+        truncated_list(topics.iter().map(|topic| &topic.name)),
+        first.name,
+        replicas.join(",")
+    );
+    report.warning(DiagnosticCode::FewReplicas, text);
 }
 
 fn report_missing_topic(topic: &TopicDiagnostics, code: ErrorCode, report: &mut DiagnosticReport) {

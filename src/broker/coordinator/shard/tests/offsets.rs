@@ -124,9 +124,18 @@ fn simple_group_offsets_expire_relative_to_commit_time() {
 }
 
 #[test]
+fn offsets_do_not_expire_by_default() {
+    let (values, _) = ConfigValues::broker([("offsets.retention.check.interval.ms", "86400000")]).unwrap();
+    let mut world = World::with(GroupCoordinatorConfig::new(&values));
+    world.commit("g", "", -1, "t", 5);
+    world.wait(100 * RETENTION);
+    assert_eq!(world.offset("g", "t"), Some(5));
+}
+
+#[test]
 fn offsets_of_subscribed_topics_do_not_expire() {
     let quick = GroupCoordinatorConfig {
-        offsets_retention_ms: 60_000,
+        offsets_retention_ms: Some(60_000),
         offsets_retention_check_interval_ms: 10_000,
         ..config()
     };

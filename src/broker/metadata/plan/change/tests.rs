@@ -6,6 +6,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::super::failover::tests::{apply, cluster, fence, isr_request, unfence};
 use super::*;
+use crate::ResourceType;
 use crate::plan::{self, NewBrokerRegistration};
 use crate::records::{FeatureLevelRecord, MetadataRecord};
 

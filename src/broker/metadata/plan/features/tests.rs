@@ -10,7 +10,7 @@ use crate::plan::{NewBrokerRegistration, register_broker, unfence_broker};
 /// Creates a cluster with brokers 1 and 2. `eligible` enables eligible leader replicas.
 fn cluster(eligible: bool) -> MetadataImage {
     let mut image = MetadataImage::default();
-    apply(&mut image, bootstrap(1).into_iter().take(if eligible { 3 } else { 1 }));
+    apply(&mut image, bootstrap().into_iter().take(if eligible { 2 } else { 1 }));
     for id in [1, 2] {
         let registration = NewBrokerRegistration::new(id, "localhost", 9092, Uuid::random());
         let records = register_broker(&image, &registration, false).unwrap();
@@ -35,7 +35,7 @@ fn down(level: i16) -> FeatureUpdate {
 
 /// Returns the error message for a rejected update.
 fn error_message(image: &MetadataImage, update: FeatureUpdate) -> String {
-    let refused = update_features(image, 1, &[update], 1).unwrap_err();
+    let refused = update_features(image, 1, &[update]).unwrap_err();
     assert_eq!(refused.code, ErrorCode::INVALID_UPDATE_VERSION);
     refused.message
 }
@@ -45,29 +45,25 @@ fn upgrading_enables_eligible_leader_replicas() {
     let mut image = cluster(false);
     let own = config_record(ResourceType::Broker, "2", MIN_IN_SYNC, Some("3"));
     apply(&mut image, [own]);
-    let records = update_features(&image, 1, &[up(1)], 2).unwrap();
+    let records = update_features(&image, 1, &[up(1)]).unwrap();
     assert_eq!(
         records,
-        [
-            level_record(ELIGIBLE_FEATURE, 1),
-            config_record(ResourceType::Broker, "", MIN_IN_SYNC, Some("2")),
-            config_record(ResourceType::Broker, "2", MIN_IN_SYNC, None),
-        ]
+        [level_record(ELIGIBLE_FEATURE, 1), config_record(ResourceType::Broker, "2", MIN_IN_SYNC, None),]
     );
     apply(&mut image, records);
     assert_eq!(image.features().get(ELIGIBLE_FEATURE), Some(&1));
-    assert_eq!(update_features(&image, 1, &[up(1)], 7).unwrap(), [], "what is so is left");
-    let records = update_features(&image, 1, &[down(0)], 2).unwrap();
+    assert_eq!(update_features(&image, 1, &[up(1)]).unwrap(), [], "what is so is left");
+    let records = update_features(&image, 1, &[down(0)]).unwrap();
     assert_eq!(records, [level_record(ELIGIBLE_FEATURE, 0)]);
     apply(&mut image, records);
     assert!(!image.features().contains_key(ELIGIBLE_FEATURE));
-    assert_eq!(update_features(&image, 1, &[down(0)], 2).unwrap(), []);
+    assert_eq!(update_features(&image, 1, &[down(0)]).unwrap(), []);
 }
 
 #[test]
 fn an_old_broker_blocks_the_feature_until_it_registers_again() {
     let mut image = MetadataImage::default();
-    apply(&mut image, bootstrap(1).into_iter().take(1));
+    apply(&mut image, bootstrap().into_iter().take(1));
     let mut registration = NewBrokerRegistration::new(1, "localhost", 9092, Uuid::random());
     let features = std::mem::take(&mut registration.features);
     let records = register_broker(&image, &registration, false).unwrap();
@@ -80,7 +76,7 @@ fn an_old_broker_blocks_the_feature_until_it_registers_again() {
     let started = NewBrokerRegistration { features, incarnation_id: Uuid::random(), ..registration };
     let records = register_broker(&image, &started, false).unwrap();
     apply(&mut image, records);
-    assert!(update_features(&image, 1, &[up(1)], 1).is_ok());
+    assert!(update_features(&image, 1, &[up(1)]).is_ok());
 }
 
 #[test]
@@ -124,9 +120,9 @@ fn invalid_feature_updates_return_kafka_error_messages() {
 fn feature_updates_are_atomic() {
     let image = cluster(true);
     let unknown = update("tides.version", 1, UpgradeType::Upgrade);
-    assert!(update_features(&image, 1, &[down(0), unknown], 1).is_err());
+    assert!(update_features(&image, 1, &[down(0), unknown]).is_err());
     let same = update("metadata.version", 30, UpgradeType::Upgrade);
-    assert_eq!(update_features(&image, 1, &[same, down(0)], 1).unwrap(), [level_record(ELIGIBLE_FEATURE, 0)]);
+    assert_eq!(update_features(&image, 1, &[same, down(0)]).unwrap(), [level_record(ELIGIBLE_FEATURE, 0)]);
 }
 
 #[test]
@@ -147,7 +143,7 @@ fn older_kafka_metadata_version_rejects_enabling_elr() {
 #[test]
 fn share_groups_activate_after_last_broker_upgrade_unless_disabled() {
     let mut image = MetadataImage::default();
-    apply(&mut image, bootstrap(1).into_iter().take(3));
+    apply(&mut image, bootstrap().into_iter().take(2));
     let register = |image: &mut MetadataImage, id: NodeId, features: usize| {
         let mut registration = NewBrokerRegistration::new(id, "localhost", 9092, Uuid([id as u8; 16]));
         registration.features.truncate(features);
@@ -157,7 +153,7 @@ fn share_groups_activate_after_last_broker_upgrade_unless_disabled() {
     };
     assert_eq!([1, 2].map(|id| register(&mut image, id, 2)), [(0, None); 2]);
     assert_eq!([1, 2].map(|id| register(&mut image, id, FEATURES.len())), [(0, None), (2, Some(2))]);
-    let records = update_features(&image, 1, &[update(SHARE_FEATURE, 0, UpgradeType::SafeDowngrade)], 1).unwrap();
+    let records = update_features(&image, 1, &[update(SHARE_FEATURE, 0, UpgradeType::SafeDowngrade)]).unwrap();
     apply(&mut image, records);
     let mut restored = MetadataImage::default();
     apply(&mut restored, image.records());
