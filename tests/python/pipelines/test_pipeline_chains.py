@@ -167,6 +167,7 @@ def test_late_row_warning_names_writer_with_different_event_time(
 def test_run_until_end_allows_retention_shorter_than_the_window(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
     pipeline(cluster, window="1d").run(until="end")
+    cluster.admin().alter_configs(topic="out", set={"retention.ms": "7d"})
     months = cluster.pipeline("q", "SELECT ts FROM out", inputs=sl.rows("out", time="ts"), window="1mo", output="end")
     with pytest.raises(sl.PipelineError, match='increase the retention, or use run\\(until="end"'):
         months.run(until="latest")

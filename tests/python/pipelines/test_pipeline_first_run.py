@@ -181,7 +181,7 @@ def test_own_output_used_as_table_must_be_keyed_and_compacted(cluster: sl.Cluste
     with pytest.warns(UserWarning, match="has no key= for topic out"):
         run(cluster, "SELECT ts FROM events", inputs=inputs, window=None)
     cluster.topic("out").delete()
-    cluster.create_topic("out")
+    cluster.create_topic("out", retention_ms="7d")
     with pytest.warns(UserWarning, match="set cleanup.policy to compact"):
         run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
 

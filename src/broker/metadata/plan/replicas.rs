@@ -6,7 +6,7 @@ use strandline_common::ids::NodeId;
 use strandline_config::{ConfigValues, broker as key};
 
 use super::reassign::{ReassignmentTarget, reassign};
-use crate::image::{BrokerImage, MetadataImage, PartitionImage};
+use crate::image::{BrokerImage, MetadataImage, PartitionImage, TopicImage};
 use crate::provenance::default_replicas_record;
 use crate::records::MetadataRecord;
 
@@ -39,22 +39,18 @@ pub fn add_default_replicas(image: &MetadataImage, topic: &str, broker: &ConfigV
         return vec![default_replicas_record(topic.id, None)];
     }
 
-    let brokers = available_brokers(image);
-    let reachable_count = |partition: &PartitionImage| {
-        let kept = kept_replicas(partition);
-        kept.len() + brokers.iter().filter(|broker| !kept.contains(&broker.id)).count()
-    };
-    let reached = topic.partitions.iter().map(reachable_count).min().unwrap_or(given);
-
-    let mut records = add_replicas(image, &topic.name, factor);
+    let AddedReplicas { mut records, lowest_count: reached } = grow_partitions(image, topic, factor);
     if reached != given {
         records.push(default_replicas_record(topic.id, (reached < factor).then_some(reached)));
     }
     records
 }
 
-fn available_brokers(image: &MetadataImage) -> Vec<&BrokerImage> {
-    image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect()
+/// The result of adding replicas to a topic.
+struct AddedReplicas {
+    records: Vec<MetadataRecord>,
+    /// The lowest replica count of any partition, once the records are applied.
+    lowest_count: usize,
 }
 
 /// Returns a partition's replicas, except those that a reassignment removes.
@@ -63,12 +59,15 @@ fn kept_replicas(partition: &PartitionImage) -> Vec<NodeId> {
 }
 
 /// Adds replicas to each partition of `topic` until it has `factor` replicas or no suitable broker is left.
-///
+pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
+    image.topic(topic).map(|topic| grow_partitions(image, topic, factor).records).unwrap_or_default()
+}
+
 /// New replicas go to racks that the partition does not use yet, then to the brokers with the fewest replicas of the
 /// topic. Preferred leaders are spread too, because a topic created on a single broker has all its leaders there.
-pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<MetadataRecord> {
-    let Some(topic_image) = image.topic(topic) else { return Vec::new() };
-    let brokers = available_brokers(image);
+fn grow_partitions(image: &MetadataImage, topic_image: &TopicImage, factor: usize) -> AddedReplicas {
+    let brokers: Vec<&BrokerImage> =
+        image.brokers().filter(|broker| broker.is_active() && !image.is_cordoned(broker.id)).collect();
 
     let mut replica_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in topic_image.partitions.iter().flat_map(kept_replicas) {
@@ -77,6 +76,7 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
 
     let mut leader_counts: BTreeMap<NodeId, usize> = BTreeMap::new();
     let mut records = Vec::new();
+    let mut lowest_count = usize::MAX;
     for (index, partition) in (0..).zip(&topic_image.partitions) {
         let mut target = kept_replicas(partition);
         let initial_len = target.len();
@@ -99,20 +99,24 @@ pub fn add_replicas(image: &MetadataImage, topic: &str, factor: usize) -> Vec<Me
             let first = (0..target.len()).min_by_key(|at| leader_counts.get(&target[*at]).copied().unwrap_or(0));
             target.swap(0, first.unwrap_or(0));
             let request = ReassignmentTarget {
-                topic: topic.to_owned(),
+                topic: topic_image.name.clone(),
                 partition: index,
                 target: Some(target.clone()),
                 may_change_factor: true,
             };
-            // This is rejected only if a broker or partition does not exist.
-            records.extend(reassign(image, &request).unwrap_or_default());
+            // This is rejected while a current replica's broker is not registered, as after a restore.
+            match reassign(image, &request) {
+                Ok(changes) => records.extend(changes),
+                Err(_) => target = kept_replicas(partition),
+            }
         }
+        lowest_count = lowest_count.min(target.len());
 
         if let Some(first) = target.first() {
             *leader_counts.entry(*first).or_default() += 1;
         }
     }
-    records
+    AddedReplicas { records, lowest_count }
 }
 
 #[cfg(test)]
@@ -167,6 +171,15 @@ mod tests {
             assert_eq!(grow(&mut image), expected);
         }
         assert!(topics_awaiting_replicas(&image).is_empty());
+    }
+
+    #[test]
+    fn a_topic_keeps_waiting_while_the_broker_of_its_replica_is_not_registered() {
+        let mut image = awaiting_cluster(5);
+        let removal = crate::records::UnregisterBrokerRecord { broker_id: 1, ..Default::default() };
+        apply(&mut image, vec![MetadataRecord::UnregisterBroker(removal)]);
+        assert_eq!([grow(&mut image), grow(&mut image)], [1, 1]);
+        assert_eq!(topics_awaiting_replicas(&image), ["t"]);
     }
 
     #[test]
