@@ -204,9 +204,12 @@ def test_cluster_recovers_from_full_disks(tmp_path: Path) -> None:
                 assert [message.value for message in consumer] == [b"0", b"1"]
                 consumer.commit()
             site.run("topics", "delete", "big", *site.admin)
-            site.until_healthy()
+            # Other files still occupy most of each disk.
+            until("all nodes are ready", lambda: all(site.ask(node, "/readyz")[0] == 200 for node in IDS))
+            until("only a warning remains", lambda: all(set(site.causes(node)) <= {"disk-filling"} for node in IDS))
             with client.producer() as producer:
                 producer.send("small", "2").result()
+        site.until_healthy()
 
 
 @pytest.mark.parametrize("is_limited_late", [False, True])
