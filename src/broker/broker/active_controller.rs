@@ -149,7 +149,7 @@ impl ActiveController {
             self.balance_leaders(),
             self.handovers.complete_reassignments(),
             self.elect_unclean_leaders(),
-            self.metadata.complete_internal_topics(),
+            self.metadata.apply_replication_defaults(),
             self.metadata.remove_expired_tokens()
         );
     }

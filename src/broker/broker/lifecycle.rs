@@ -214,7 +214,8 @@ impl BrokerLifecycle {
         let mut endpoints = self.node.endpoints.get().cloned().unwrap_or_default();
         // The controller probes the first endpoint, because a dedicated controller cannot know the listener's name.
         endpoints.sort_by_key(|endpoint| !endpoint.name.eq_ignore_ascii_case(&self.node.inter_broker_listener));
-        let registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
+        let mut registration = NewBrokerRegistration::at(self.node.id, endpoints, self.node.directory_id);
+        registration.features.push(plan::min_in_sync_feature(&self.node.properties));
 
         let listeners = registration.endpoints.into_iter().map(|endpoint| Listener {
             name: endpoint.name,
