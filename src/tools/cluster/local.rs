@@ -26,9 +26,7 @@ use strandline_common::supervisor::TASK_PANICKED;
 use strandline_config::{bucket, listener};
 use strandline_controller::QuorumNode;
 use strandline_log::dir::create_data_dir;
-use strandline_log::fs::FileSystem;
 use strandline_log::fs::faulty::DiskFault;
-use strandline_log::meta_properties::MetaProperties;
 use strandline_protocol::{ApiKey, ErrorCode};
 use strandline_snapshot::CopyError;
 
