@@ -751,14 +751,17 @@ class _Connected:
             it.
         zone : str or ZoneInfo, optional
             The time zone for windows of days, weeks (starting on Monday) or months, such as "Europe/Berlin".
-        lateness : float, str or timedelta, default "0s"
-            How far out of order the rows within a partition may be.
+        lateness : float, str or timedelta, optional
+            How far out of order the rows within a partition may be. A continuous run with a window requires
+            it. Without it, a run with `until` accepts rows in any order, and raises if a row belongs to a
+            window that an earlier run has closed.
         idle : float, str, timedelta or None, default "30s"
             How long to wait for a partition that has no new records before closing windows without it.
-        start : position, default "earliest"
+        start : position, optional
             Where to start if there is no checkpoint. Records before this position are skipped, even if they
             arrive after the run starts. When windows use record timestamps, a start time is rounded down to a
-            window boundary.
+            window boundary. By default, a new pipeline starts at the earliest records, and raises if an output
+            topic already contains records.
         batch_rows : int, default 250000
             The maximum number of offsets per micro-batch.
         memory : int or str, default "2GiB"
@@ -1034,8 +1037,9 @@ class _Connected:
         errors : {"raise", "reject"}, default "raise"
             Whether an invalid record in a topic stops the sink, or is written to the table
             `strandline_rejected`.
-        start : position, default "earliest"
-            Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+        start : position, optional
+            Where the first run starts in a topic: "earliest", "latest", a time, or offsets. By default, it
+            starts at the earliest records, and a sink without `key` raises if the table already contains rows.
         batch_rows : int, default 250000
             The maximum number of offsets to read per transaction. This limit does not apply to a view or
             captured table, whose checkpoints are never split across transactions.
