@@ -10,9 +10,10 @@
 
 use strandline_common::ids::Uuid;
 
-use crate::image::{MetadataImage, ResourceType};
+use crate::image::{MetadataImage, MetadataImageError, ResourceType};
 use crate::plan::config_record;
 use crate::records::{ConfigRecord, MetadataRecord};
+use crate::topic_name::is_internal;
 
 /// The name of the broker resource that stores the entries.
 pub const PROVENANCE_RESOURCE: &str = "strandline.provenance";
@@ -48,8 +49,18 @@ impl MetadataImage {
     }
 
     /// Returns how many replicas a topic was given by default, if it is still waiting for more brokers.
-    pub(crate) fn default_replicas(&self, topic_id: Uuid) -> Option<usize> {
+    pub fn default_replicas(&self, topic_id: Uuid) -> Option<usize> {
         self.provenance(&format!("{DEFAULT_REPLICAS}{topic_id}"))?.parse().ok()
+    }
+
+    /// Lets a topic gain replicas as brokers join, up to the default replication factor. Internal topics already do.
+    ///
+    /// # Errors
+    /// Never fails for a config record.
+    pub fn await_replicas(&mut self, topic: &str) -> Result<(), MetadataImageError> {
+        let Some(topic) = self.topic(topic).filter(|topic| !is_internal(&topic.name)) else { return Ok(()) };
+        let count = topic.partitions.iter().map(|partition| partition.replicas.len()).min();
+        self.apply(&default_replicas_record(topic.id, count))
     }
 
     /// Returns whether a user is known to have set the cluster-wide `min.insync.replicas`.

@@ -11,7 +11,7 @@ use strandline_broker::{BrokerSnapshotPartition, SnapshotRecoveryError, is_copie
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_controller::{ControllerError, QuorumNode, write_metadata};
 use strandline_log::checkpoint::{self, CheckpointOffsets};
-use strandline_log::dir::CLEAN_SHUTDOWN;
+use strandline_log::dir::{CLEAN_SHUTDOWN, create_data_dir};
 use strandline_log::fs::names::check_topics;
 use strandline_log::fs::{FileSystem, FsyncMode, SharedFs, replace_file};
 use strandline_log::meta_properties::{self, MetaProperties};
@@ -383,7 +383,7 @@ pub fn distribute(
     let ids: Vec<TopicPartition> = dirs.filter_map(|entry| partition_of(&entry.name)).collect();
 
     for target in targets {
-        fs.create_dir_all(&target.root).map_err(CopyError::file(&target.root))?;
+        create_data_dir(fs, &target.root).map_err(CopyError::file(&target.root))?;
     }
 
     for id in &ids {

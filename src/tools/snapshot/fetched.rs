@@ -347,6 +347,12 @@ impl SnapshotWriter<'_> {
             }))?;
         }
 
+        // A client cannot tell whether a topic took the default replication factor. It may have, if it uses every broker.
+        let brokers = self.admin.network().view().brokers.len();
+        if topic.partitions.iter().all(|partition| partition.replicas.len() >= brokers) {
+            image.await_replicas(&topic.name)?;
+        }
+
         let replicas = topic.partitions.iter().map(|partition| partition.replicas.clone()).collect();
         self.copy.replicas.insert(topic.name.to_string(), replicas);
         Ok(())

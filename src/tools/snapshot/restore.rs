@@ -181,6 +181,13 @@ impl Restoring<'_> {
         let assign_replicas = |topic: &str, index: i32| self.replicas(manifest, topic, index);
         // Keep all topics and their leader epochs, and change only the replica assignment.
         let mut copy = AssembledLogDir::new(image.copy(|_| true, Some(&assign_replicas), |_, _| None)?, staged);
+        for topic in image.topics() {
+            let mut originals = manifest.replicas.get(&topic.name).into_iter().flatten();
+            let lacks_brokers = originals.any(|original| original.len() > self.options.nodes.len());
+            if lacks_brokers || image.default_replicas(topic.id).is_some() {
+                copy.image.await_replicas(&topic.name)?;
+            }
+        }
 
         for dir_name in manifest.subdirs() {
             let Some(partition) = partition_of(dir_name) else { continue };
