@@ -27,6 +27,7 @@ use strandline_protocol::{ErrorCode, Str};
 
 use crate::metadata::ClusterMetadata;
 use crate::peers::controller_channel::ControllerChannel;
+use crate::schemas::SCHEMAS;
 
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 /// How long to wait for the other brokers to register, measured from when this broker joined.
@@ -209,6 +210,10 @@ impl ControllerChannel {
             ..CreateTopic::default()
         };
         topic.fill_defaults(&mut new_topic, &values, registered);
+        // A topic that takes the default gains replicas even if the active controller runs no registry.
+        if topic.name == SCHEMAS.name && !values.is_set(key::DEFAULT_REPLICATION_FACTOR) {
+            new_topic.replication_factor = -1;
+        }
 
         match self.create_topic(new_topic).await {
             Ok(()) => Ok(()),

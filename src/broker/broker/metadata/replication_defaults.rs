@@ -41,18 +41,18 @@ impl ClusterMetadata {
             tracing::info!("removed the stored min.insync.replicas: the brokers' properties or the default now apply");
         }
 
-        for topic in ALL.into_iter().chain([&SCHEMAS]) {
-            let values = self.node.values();
-            if self.change_if_needed(move |image| topic.add_replicas(image, &values)).await? {
-                tracing::info!("adding replicas to {}, which was created with fewer", topic.name);
-            }
-        }
-
         for topic in self.read(plan::topics_awaiting_replicas) {
             let values = self.node.values();
             let name = topic.clone();
             if self.change_if_needed(move |image| Ok(plan::add_default_replicas(image, &name, &values))).await? {
                 tracing::info!(topic, "updated the replicas of a topic that took the default replication factor");
+            }
+        }
+
+        for topic in ALL.into_iter().chain([&SCHEMAS]) {
+            let values = self.node.values();
+            if self.change_if_needed(move |image| topic.add_replicas(image, &values)).await? {
+                tracing::info!("adding replicas to {}, which was created with fewer", topic.name);
             }
         }
         Ok(())
