@@ -31,8 +31,10 @@ def finding(cluster: sl.Cluster, code: str) -> str | None:
 
 
 def run_advice(cluster: sl.Cluster, text: str) -> None:
-    [command] = re.findall(r"`strandline (.*?)`", text)
-    run(*shlex.split(command), "-b", cluster.bootstrap_servers)
+    commands = re.findall(r"`strandline (.*?)`", text)
+    assert commands, text
+    for command in commands:
+        run(*shlex.split(command), "-b", cluster.bootstrap_servers)
 
 
 @pytest.mark.filterwarnings("error")
@@ -70,12 +72,37 @@ def test_only_topics_that_took_the_default_gain_replicas() -> None:
         until("the doctor is satisfied", lambda: finding(cluster, "few-replicas") is None)
 
 
-def test_a_topic_from_a_single_broker_gains_replicas_after_a_restore(tmp_path: Path) -> None:
-    with sl.Cluster() as origin:
+@pytest.mark.parametrize("taken_by", ["cluster", "client"])
+@pytest.mark.parametrize(("origin_brokers", "restored_brokers"), [(1, 3), (3, 2)])
+def test_a_restored_topic_gains_the_replicas_that_it_lacked_brokers_for(
+    tmp_path: Path, taken_by: str, origin_brokers: int, restored_brokers: int
+) -> None:
+    with sl.Cluster(brokers=origin_brokers) as origin:
         origin.create_topic("orders")
+        if taken_by == "cluster":
+            origin.snapshot(tmp_path / "backup")
+        else:
+            run("snapshot", str(tmp_path / "backup"), "-b", origin.bootstrap_servers)
+
+    with sl.Cluster(brokers=restored_brokers, from_snapshot=tmp_path / "backup") as cluster:
+        for _ in range(restored_brokers, 3):
+            cluster.add_broker()
+        until("the topic has three replicas", lambda: replica_count(cluster, "orders") == 3)
+
+
+def test_the_schemas_gain_replicas_although_the_controller_runs_no_registry(tmp_path: Path) -> None:
+    with sl.Cluster(schema_registry=True) as origin, origin.producer() as producer:
+        producer.send("orders", "tea", value_format="avro", schema='"string"').result()
         origin.snapshot(tmp_path / "backup")
     with sl.Cluster(brokers=3, from_snapshot=tmp_path / "backup") as cluster:
-        until("the topic has three replicas", lambda: replica_count(cluster, "orders") == 3)
+        until("the schemas have three replicas", lambda: replica_count(cluster, "_schemas") == 3)
+
+
+def test_each_restored_data_directory_is_private(tmp_path: Path) -> None:
+    with sl.Cluster() as origin:
+        origin.snapshot(tmp_path / "backup")
+    run("restore", str(tmp_path / "backup"), str(tmp_path / "restored"), "--node-ids", "1,2,3")
+    assert [path.stat().st_mode & 0o077 for path in (tmp_path / "restored").glob("broker-*")] == [0, 0, 0]
 
 
 def test_one_replica_of_three_cannot_acknowledge_a_record() -> None:
@@ -145,3 +172,8 @@ def test_the_largest_topics_are_named_before_the_disk_is_full(tmp_path: Path) ->
         producer.send("small", "still accepted").result()
         run_advice(cluster, text)
         assert cluster.topic("large").configs()["retention.ms"].value == "604800000"
+
+        # The advice skips a topic whose retention it could only raise, or for which retention has no effect.
+        until("the advice moves on", lambda: "topics alter small" in (finding(cluster, "disk-filling") or ""))
+        cluster.admin().alter_configs(topic="small", set={"cleanup.policy": "compact"})
+        until("no command is left", lambda: "enlarge the disk" in (finding(cluster, "disk-filling") or ""))

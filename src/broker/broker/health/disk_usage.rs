@@ -10,6 +10,7 @@ use std::io;
 use std::path::Path;
 
 use strandline_common::numbers;
+use strandline_config::{ConfigValues, topic};
 use strandline_log::disk_space::DiskSpaceMeasurement;
 use strandline_log::fs::FileSystem;
 use strandline_log::ownership;
@@ -80,16 +81,31 @@ impl TopicUsage {
     }
 
     /// Names the largest topics, and the command that limits them. Returns `None` if no topic has records.
-    pub(super) fn advice(&self) -> Option<String> {
-        let (first, _) = self.largest.first()?;
+    pub(super) fn advice(&self, configs: impl Fn(&str) -> Option<ConfigValues>) -> Option<String> {
+        if self.largest.is_empty() {
+            return None;
+        }
         let describe = |(name, size): &(String, u64)| format!("{name} ({})", numbers::bytes(size.cast_signed()));
         let topics: Vec<String> = self.largest.iter().map(describe).collect();
-        Some(format!(
-            "Its largest topics are {}. To keep only a week of records, run `strandline topics alter {first} --config \
-             retention.ms=604800000`, or set retention.bytes to limit each partition's size",
-            topics.join(", ")
-        ))
+
+        let unlimited = self.largest.iter().find(|(name, _)| configs(name).is_some_and(|values| lacks_limit(&values)));
+        let remedy = match unlimited {
+            Some((name, _)) => format!(
+                "To keep only a week of records, run `strandline topics alter {name} --config \
+                 retention.ms=604800000`, or set retention.bytes to limit each partition's size"
+            ),
+            None => "Each is compacted or already has a retention.ms: enlarge the disk, or lower that setting (for a \
+                     mirrored topic, with the mirror's --config)"
+                .to_owned(),
+        };
+        Some(format!("Its largest topics are {}. {remedy}", topics.join(", ")))
     }
+}
+
+/// Returns whether a topic keeps its records forever only because nobody chose a retention. A mirror always chooses one.
+fn lacks_limit(values: &ConfigValues) -> bool {
+    let deletes = values.get(topic::CLEANUP_POLICY).iter().any(|policy| policy == "delete");
+    deletes && !values.is_set(topic::RETENTION_MS) && values.get(topic::RETENTION_MS) < 0
 }
 
 #[cfg(test)]

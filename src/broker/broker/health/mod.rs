@@ -176,7 +176,7 @@ impl HealthMonitor {
             max_age_ms: millis(max_age),
             is_disk_full: disk_space.was_full(),
             is_disk_filling: space.is_some_and(|space| topic_usage.is_filling(space)),
-            retention_advice: topic_usage.advice(),
+            retention_advice: topic_usage.advice(|topic| metadata.topic_values(topic).ok()),
             damaged_replicas: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
             lost_logs,
             record_losses: replicas.record_losses(),

@@ -59,7 +59,7 @@ fn check_replication_factors(diagnostics: &ClusterDiagnostics, report: &mut Diag
 
     let text = format!(
         "Fewer than the default of {factor} replicas protect {} ({}): add replicas to each (`strandline topics reassign \
-         {} --replicas {} --wait`).",
+         {} --replicas {} --wait`), then spread the leaders with `strandline cluster balance`.",
         counted(topics.len(), "topic"),
         truncated_list(topics.iter().map(|topic| &topic.name)),
         first.name,
@@ -201,7 +201,7 @@ fn check_replicas(diagnostics: &ClusterDiagnostics, report: &mut DiagnosticRepor
         report.problem(DiagnosticCode::UnderMinIsr, text);
     }
     if !behind.is_empty() {
-        let text = format!("{} have replicas that are not in sync: check {}.", names(&behind), out_of_sync(&behind));
+        let text = format!("Some replicas of {} are not in sync: check {}.", names(&behind), out_of_sync(&behind));
         report.warning(DiagnosticCode::UnderReplicated, text);
     }
 
