@@ -73,8 +73,8 @@ impl Init {
             let created = os::create_private_dir(&dir).and_then(|()| std::fs::create_dir(dir.join("data")));
             created.map_err(|cause| format!("{}: {cause}", dir.display()))?;
             let next_steps = format!(
-                "Copy {shown}/node-{id} to {host}, and start the node. It joins as a non-voter with no \
-                 partitions:\n  strandline serve {properties}\nRun `strandline cluster balance` to assign it \
+                "Copy {shown}/node-{id} to {host}, and start the node. It joins as a \
+                 non-voter:\n  strandline serve {properties}\nRun `strandline cluster balance` to assign it \
                  partitions, and `strandline cluster add-voter` to make it a voter."
             );
             (node.files, next_steps)

@@ -165,7 +165,7 @@ faces! {
         /// --------
         /// >>> import strandline as sl
         /// >>> with sl.Cluster(brokers=2) as cluster:
-        /// ...     topic = cluster.create_topic("flights", num_partitions=6)
+        /// ...     topic = cluster.create_topic("flights", num_partitions=6, replication_factor=1)
         /// ...     broker = cluster.add_broker()
         /// ...     plan = cluster.admin().balance()
         /// >>> len(plan.moves), plan.after[2].replicas
