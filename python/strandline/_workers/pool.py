@@ -18,7 +18,7 @@ from strandline._base.clock import monotonic
 from strandline._workers.control import TICK
 from strandline._workers.failures import Failure, FailureClassifier, FailureKind
 from strandline._workers.handlers import WrongHandler
-from strandline._workers.outage import OutageDetector
+from strandline._workers.outage import FAILURES_TO_PAUSE, OutageDetector
 from strandline._workers.pause import Pause, outage_retry_delay
 from strandline._workers.read_ahead import ReadAhead
 from strandline._workers.reporting import FailureLog, batch_location, describe
@@ -287,8 +287,12 @@ class Pool(Generic[M]):
             return self._outages.judge(task, monotonic(), always_counts=self._counts_every_failure())
 
     def _counts_every_failure(self) -> bool:
-        """Return whether `retries` is given, or no success can follow because a bounded run has no new messages."""
-        return self.rules.retries is not None or (self.schedule.is_flushing and not self.schedule.has_new_messages)
+        """Return whether `retries` is given, or a bounded run has reached its last messages."""
+        if self.rules.retries is not None:
+            return True
+        # No success can follow without new messages. In an outage, however, they may only be blocked by their keys.
+        is_held_up = self._outages.suspects_outage and self.schedule.blocked_key_count >= FAILURES_TO_PAUSE
+        return self.schedule.is_flushing and not self.schedule.has_new_messages and not is_held_up
 
     def _attempt_error(self, task: Task[M], error: BaseException) -> Exception:
         """Return the exception with which an attempt failed. Raise any that must stop the pool instead."""

@@ -140,6 +140,11 @@ class Schedule(Generic[M]):
         return bool(self._incoming_start < len(self._incoming) or self._released_keys or self._next_batch.messages)
 
     @property
+    def blocked_key_count(self) -> int:
+        """The number of keys that have messages waiting for an earlier one."""
+        return len(self._blocked_by_key)
+
+    @property
     def needs_messages(self) -> bool:
         """Whether the next batch cannot be filled without further messages."""
         return not (self._incoming_start < len(self._incoming) or self._released_keys or self._is_batch_full())

@@ -334,6 +334,21 @@ def test_ten_minutes_without_a_success_give_up_one_message(keys: list[str], max_
     assert 600 <= second - first < 660
 
 
+@pytest.mark.parametrize("options", [{}, {"workers": 4}, {"max_records": 8}])
+def test_bounded_run_with_few_keys_waits_out_an_outage(options: dict[str, int]) -> None:
+    keys = [str(index % 5) for index in range(500)]
+    simulation = Simulation(keys, lambda _, now: OSError() if 0.02 <= now < 60 else None, ahead=1000, **options).run()
+    assert simulation.given_up == []
+    assert len(simulation.finished_at) == len(keys)
+
+
+@pytest.mark.parametrize("options", [{}, {"max_records": 8}, {"max_records": 100, "workers": 4}])
+@pytest.mark.parametrize("bad", [0, 5, 250])
+def test_bounded_run_with_one_key_gives_up_a_bad_message_promptly(bad: int, options: dict[str, int]) -> None:
+    simulation = Simulation(["same"] * 500, bad_messages({bad}), ahead=1000, **options).run(60)
+    assert simulation.given_up == [bad]
+
+
 def test_bounded_run_retries_its_last_message_with_the_usual_backoff() -> None:
     simulation = Simulation(distinct_keys(3), bad_messages({2})).run()
     assert [round(call.began_at) for call in simulation.calls if call.error] == [0, 1, 3, 7, 15, 31]
