@@ -4,6 +4,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `mod.rs` | the `Consumer` and `AsyncConsumer` classes |
+//! | `spec` | their creation |
 //! | `inner` | the state behind both classes |
 //! | `buffer` | buffered and in-progress messages |
 //! | `reading`, `seeks`, `closing` | polling and iteration, seeks, and shutdown |
@@ -20,38 +21,34 @@ mod process;
 mod reading;
 mod seeks;
 mod shared;
+mod spec;
 
 use std::collections::HashMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 
-use parking_lot::Mutex;
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
-use strandline_client::consumer::Consumer as Reader;
 use strandline_client::{self as client, ClientError};
 use strandline_common::ids::TopicPartition;
 use strandline_config::ConfigScope;
 use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, EARLIEST, LATEST, of_current_topics};
 use strandline_python_runtime::call::{Call, faces, nothing};
-use strandline_python_runtime::closing::{CloseCause, MessageRecipient};
+use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::loops::{AsyncLoop, Loop};
 use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
-use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds, types};
+use strandline_python_runtime::{arg, convert, errors, kinds, types};
 use strandline_python_source::ClusterSource;
 use strandline_python_source::settings::Config;
-use tokio::sync::Notify;
 
-use crate::consumer::closing::Revoking;
 use crate::consumer::reading::poll_coroutine;
-use crate::consumer::shared::{CLOSE, ConsumerKind};
+use crate::consumer::shared::CLOSE;
 use crate::message::Message;
-use inner::{Callbacks, Ends, Inner};
+use inner::{Callbacks, Ends};
 use shared::{MaxRecords, Shared};
 
 pub use shared::{found_offset, found_time, timestamp_queries, with_start};
+pub use spec::ConsumerSpec;
 
 /// A client that reads messages from topics, on its own or as part of a consumer group.
 ///
@@ -154,66 +151,6 @@ pub struct Consumer(Shared);
 /// 3
 #[pyclass(frozen, weakref, module = "strandline")]
 pub struct AsyncConsumer(Shared);
-
-/// The options of a new consumer.
-#[allow(missing_docs, reason = "the fields are the Python arguments of the same names")]
-pub struct ConsumerSpec<'a, 'py> {
-    pub topics: Vec<String>,
-    pub group_id: Option<&'a str>,
-    pub stop_at_end: bool,
-    pub config: Option<&'a Bound<'py, PyDict>>,
-    pub keywords: Option<&'a Bound<'py, PyDict>>,
-}
-
-impl ConsumerSpec<'_, '_> {
-    fn make(self, py: Python<'_>, source: &Arc<ClusterSource>, kind: ConsumerKind) -> PyResult<Shared> {
-        let overrides: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
-        let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &overrides)?;
-        let mut reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
-        let inner = Arc::new(Inner {
-            api_timeout: reader.config().api_timeout,
-            identity: crate::identity::client_identity(reader.network(), reader.config().group_id.as_deref()),
-            meters: metrics::ConsumerMeters::start(&mut reader),
-            reader: tokio::sync::Mutex::new(reader),
-            buffer: Mutex::default(),
-            callbacks: Mutex::default(),
-            stop_at_end: self.stop_at_end,
-            end_offsets: Mutex::default(),
-            recipient: MessageRecipient::default(),
-            early_seeks: Mutex::default(),
-            is_closing: AtomicBool::new(false),
-            revoking: tokio::sync::watch::Sender::new(Revoking::Idle),
-            is_closed: AtomicBool::new(false),
-            close_started: Notify::new(),
-            source: source.clone(),
-            is_multi_task: kind == ConsumerKind::Async,
-            reader_wanted: Notify::new(),
-            reader_claims: AtomicUsize::new(0),
-            unresolved_topics: Mutex::default(),
-            processing: tokio::sync::watch::Sender::new(None),
-        });
-        source.register(&inner)?;
-        let consumer = Shared { inner: ProcessLocal::new("consumer", inner) };
-        if !self.topics.is_empty() {
-            consumer.subscribe_to(py, Some(self.topics), None, Callbacks::default())?;
-        }
-        Ok(consumer)
-    }
-}
-
-impl Consumer {
-    /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<Consumer> {
-        spec.make(py, source, ConsumerKind::Blocking).map(Consumer)
-    }
-}
-
-impl AsyncConsumer {
-    /// Creates a consumer for the cluster of `source`.
-    pub fn make(py: Python<'_>, source: &Arc<ClusterSource>, spec: ConsumerSpec<'_, '_>) -> PyResult<AsyncConsumer> {
-        spec.make(py, source, ConsumerKind::Async).map(AsyncConsumer)
-    }
-}
 
 /// Returns the group metadata and the offsets that a transaction commits on behalf of a consumer.
 pub fn group_offsets(

@@ -35,6 +35,7 @@
 //!               throttled. Records are charged only when they are sent. An existing session is kept, but no new
 //!               session is opened
 
+mod partition_response;
 mod remote;
 mod targets;
 
@@ -43,30 +44,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{maybe_done, poll_immediate};
-use strandline_common::ids::{NodeId, Offset};
-use strandline_log::{AbortedTxn, ReadError};
+use strandline_common::ids::NodeId;
 use strandline_metadata::quotas::CONSUMER_BYTE_RATE;
 use strandline_metrics::traffic::TopicCounterKind;
+use strandline_protocol::ErrorCode;
 use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::fetch::{
-    AbortedTransaction, EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch,
-    NodeEndpoint, PartitionData,
+    EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, PartitionData,
 };
-use strandline_protocol::{ErrorCode, Records};
-use strandline_replica::{
-    FetchError, FetchRequestReplicaState, FetchResult, LeaderHint, Partition, PartitionReadParams, PartitionWaiter,
-};
+use strandline_replica::{FetchRequestReplicaState, Partition, PartitionReadParams, PartitionWaiter};
 
+use self::partition_response::aborted_transactions;
+pub(super) use self::partition_response::{add_leader_hint, partition_data, refuse, response_offsets};
 use self::targets::{fetch_targets, forgotten_partitions};
 use super::{ApiHandlerOutcome, RequestContext, fetch_replica, stale_leader};
 use crate::access::authorizer::AuthorizerResource;
 use crate::access::client_quotas::ClientQuotaLimit;
-use crate::fetching::fetch_session::{
-    FetchContext, FetchSessions, FetchTopicKey, LastFetchResponseOffsets, PartitionFetchTarget,
-};
+use crate::fetching::fetch_session::{FetchContext, FetchSessions, FetchTopicKey, PartitionFetchTarget};
 use crate::fetching::long_poll::{self, DelayedFetch, DelayedFetchProgress};
 use crate::fetching::throttling::FetchThrottle;
-use crate::metadata::{AdvertisedEndpoint, ClusterMetadata, TopicRef};
+use crate::metadata::{ClusterMetadata, TopicRef};
 use crate::partitions::LocalPartitions;
 use crate::tiered::RemoteFetch;
 
@@ -586,57 +583,6 @@ impl FetchReadParams<'_> {
     }
 }
 
-fn aborted_transactions(transactions: &[AbortedTxn]) -> Vec<AbortedTransaction> {
-    let listed = |txn: &AbortedTxn| AbortedTransaction { producer_id: txn.producer_id, first_offset: txn.first_offset };
-    transactions.iter().map(listed).collect()
-}
-
-/// Returns the response data for a partition that was read.
-pub(super) fn partition_data(target: &PartitionFetchTarget, fetched: Result<FetchResult, FetchError>) -> PartitionData {
-    let fetched = match fetched {
-        Ok(fetched) => fetched,
-        Err(error) => {
-            let mut data = refuse(target, error.code());
-            if matches!(error, FetchError::Read(ReadError::Corrupt { .. }) | FetchError::Unrepairable(_)) {
-                data.error_message = Some(error.to_string().into());
-            }
-            if let Some(LeaderHint { leader_id, leader_epoch }) = error.hint() {
-                data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
-            }
-            return data;
-        }
-    };
-
-    let mut data = PartitionData {
-        partition_index: target.partition,
-        high_watermark: fetched.high_watermark,
-        last_stable_offset: fetched.last_stable_offset,
-        log_start_offset: fetched.log_start_offset,
-        records: Some(Records(fetched.records)),
-        ..Default::default()
-    };
-    if let Some(end) = fetched.diverging_epoch {
-        data.diverging_epoch = EpochEndOffset { epoch: end.epoch, end_offset: end.end_offset };
-    }
-    data
-}
-
-pub(super) fn response_offsets(high_watermark: Offset, log_start_offset: Offset) -> LastFetchResponseOffsets {
-    LastFetchResponseOffsets { high_watermark, log_start_offset }
-}
-
-pub(super) fn refuse(target: &PartitionFetchTarget, code: ErrorCode) -> PartitionData {
-    PartitionData {
-        partition_index: target.partition,
-        error_code: code,
-        high_watermark: -1,
-        last_stable_offset: -1,
-        log_start_offset: -1,
-        records: Some(Records::default()),
-        ..Default::default()
-    }
-}
-
 /// Builds the response, grouped by topic. Within a fetch session, unchanged partitions are omitted.
 fn respond(
     read_params: &FetchReadParams<'_>,
@@ -685,30 +631,4 @@ fn respond(
 
     let session_id = if context.version >= 7 { fetch_context.session_id } else { 0 };
     FetchResponse { session_id, responses, node_endpoints, ..Default::default() }
-}
-
-/// If another broker leads the partition, adds the leader's id, epoch and address to the response.
-pub(super) fn add_leader_hint(
-    metadata: &ClusterMetadata,
-    context: &RequestContext,
-    target: &PartitionFetchTarget,
-    data: &mut PartitionData,
-    endpoints: &mut Vec<NodeEndpoint>,
-) {
-    if ![ErrorCode::NOT_LEADER_OR_FOLLOWER, ErrorCode::FENCED_LEADER_EPOCH].contains(&data.error_code) {
-        return;
-    }
-
-    let topic = match &target.topic {
-        FetchTopicKey::Id(id) => TopicRef::Id(*id),
-        FetchTopicKey::Name(name) => TopicRef::Name(name),
-    };
-    let LeaderHint { leader_id, leader_epoch } = metadata.leader_of(topic, target.partition);
-    data.current_leader = LeaderIdAndEpoch { leader_id, leader_epoch };
-
-    if endpoints.iter().all(|known| known.node_id != leader_id)
-        && let Some(AdvertisedEndpoint { host, port, rack }) = metadata.endpoint_of(leader_id, context.listener())
-    {
-        endpoints.push(NodeEndpoint { node_id: leader_id, host, port, rack });
-    }
 }
