@@ -74,11 +74,11 @@ class Sharer:
         print(expression, file=self.process.stdin, flush=True)
         return json.loads(self.process.stdout.readline())
 
-    def exit(self) -> None:
-        """Let the process exit normally without closing its clients."""
+    def exit(self, *, may_lose_records: bool = False) -> None:
+        """Let the process exit normally without closing its clients. Lost records make its exit status 1."""
         assert self.process.stdin is not None
         self.process.stdin.close()
-        assert self.process.wait(60) == 0
+        assert self.process.wait(60) in ((0, 1) if may_lose_records else (0,))
 
     def kill(self) -> None:
         """Kill the process, but not its children."""

@@ -118,8 +118,8 @@ def test_all_timestamp_types_convert_to_same_instant(cluster: sl.Cluster, topic:
             consumer.seek_to_timestamp(moment)
             assert consumer.position(partition) == 0
     # The record with the midnight timestamp sits between the others in the log.
-    assert topic.scan(end=TEN).count() == 1
-    assert topic.scan(start=TEN).count() == len(MOMENTS) + 1
+    assert topic.scan(end=TEN.replace(tzinfo=timezone.utc)).count() == 1
+    assert topic.scan(start=TEN.replace(tzinfo=timezone.utc)).count() == len(MOMENTS) + 1
 
 
 def test_same_key_always_goes_to_same_partition(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:

@@ -32,8 +32,9 @@ with sl.Cluster() as cluster:
     cluster.create_topic("orders")
     # The broker logs this collision from a native thread, while the main thread waits in the hub.
     (cluster.data_dir / "orders-0").write_text("mine")
-    cluster.producer(retries=0).send("orders", "rejected")
+    delivery = cluster.producer(retries=0).send("orders", "rejected")
     assert logged.get(timeout=60) == get_ident()
+    assert delivery.exception() is not None
 """
 
 

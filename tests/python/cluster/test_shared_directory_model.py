@@ -112,7 +112,7 @@ class Model:
 
         until("every process reports the cause", all_have_failed)
         for process in self.processes:
-            process.exit()
+            process.exit(may_lose_records=process in self.in_flight)
         assert not self.directory.exists()
 
     def check(self, values: list[str]) -> None:
