@@ -147,7 +147,8 @@ def test_output_is_not_deleted_while_another_job_reads_it(cluster: sl.Cluster) -
 
 def test_job_deletion_keeps_output_with_preexisting_records(cluster: sl.Cluster) -> None:
     cluster.producer().send("alerts", {"n": 0}).result()
-    pipeline = cluster.pipeline("p", dict.fromkeys(["alerts", "own"], "SELECT n FROM orders"), inputs="orders")
+    queries = dict.fromkeys(["alerts", "own"], "SELECT n FROM orders")
+    pipeline = cluster.pipeline("p", queries, inputs="orders", start="earliest")
     pipeline.run(until="latest")
     pipeline.reset()
     pipeline.run(until="latest")
@@ -158,7 +159,8 @@ def test_job_deletion_keeps_output_with_preexisting_records(cluster: sl.Cluster)
 
 def test_a_shared_output_survives_and_its_readers_stop_waiting(cluster: sl.Cluster) -> None:
     for name in ("a", "b"):
-        cluster.pipeline(name, "SELECT n FROM orders", inputs="orders", output="out").run(until="latest")
+        pipeline = cluster.pipeline(name, "SELECT n FROM orders", inputs="orders", output="out", start="earliest")
+        pipeline.run(until="latest")
     with pytest.raises(sl.JobError, match='job "b" also writes topic "out"'):
         cluster.delete_job("a", outputs=True)
     cluster.delete_job("a")

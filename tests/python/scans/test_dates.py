@@ -115,7 +115,9 @@ def test_every_entry_point_supports_parse_dates(
         )
 
     assert command("sql", query, "--parse-dates").stdout.split()[1] == "24"
-    assert "parse_dates" in command("sql", query).stderr
+    with pytest.raises(subprocess.CalledProcessError) as raised:
+        command("sql", query)
+    assert "--parse-dates" in raised.value.stderr
     scan = ["scan", sales.name, "--value-format", "json", "--parse-dates", "--format", "arrow"]
     written = subprocess.check_output([sys.executable, "-m", "strandline", *scan, "-b", cluster.bootstrap_servers])
     assert pa.ipc.open_stream(written).schema.field("day").type == MICROS

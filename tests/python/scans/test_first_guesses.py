@@ -10,6 +10,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.sending import try_send_table
 
 
 def test_selecting_a_field_decodes_the_values(topic: sl.Topic, put: Callable[..., None]) -> None:
@@ -51,7 +52,7 @@ def test_stop_at_end_explains_an_empty_result(
     cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None], caplog: pytest.LogCaptureFixture
 ) -> None:
     async def read_from_default_start() -> list[sl.Message]:
-        async with cluster.async_consumer(topic, group_id=topic.name, stop_at_end=True) as consumer:
+        async with cluster.async_consumer(topic, stop_at_end=True) as consumer:
             return [message async for message in consumer]
 
     put("gull")
@@ -87,7 +88,7 @@ def test_an_expired_row_warns_before_the_next_batch_is_read(
 
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always")
-        producer.send_table(topic, pa.RecordBatchReader.from_batches(batch.schema, batches()), timestamp="at")
+        try_send_table(producer, topic, pa.RecordBatchReader.from_batches(batch.schema, batches()), timestamp="at")
     assert any("retention may delete it" in message for message in seen)
 
 
