@@ -176,8 +176,13 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown() -> Generator[None, None, None]:
-    """Fail a test during which a broker or client panicked, even if retries hid the panic."""
+    """Fail a test that replaced the SIGINT handler, or during which a broker or client panicked despite retries."""
     yield
+    # Otherwise, the Ctrl-C tests would fail whenever they happen to run later in the same worker.
+    handler = signal.signal(signal.SIGINT, signal.default_int_handler)
+    if handler is not signal.default_int_handler:
+        pytest.fail(f"the test did not restore the SIGINT handler, which is now {handler!r}", pytrace=False)
+
     if PANIC_LOG.exists():
         panics = PANIC_LOG.read_text()
         PANIC_LOG.unlink()

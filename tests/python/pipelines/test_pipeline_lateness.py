@@ -1,6 +1,8 @@
 """Without `lateness`, a windowed pipeline counts every row or raises. Changing `lateness` needs no reset."""
 
 import random
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -9,7 +11,6 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._jobs import service
 from support.pipelines import TIMES, copy, send, written
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
@@ -127,22 +128,21 @@ def test_the_memory_error_advises_a_lateness_that_works(cluster: sl.Cluster) -> 
     assert len(run(cluster, lateness="0s", **options)) == 1992
 
 
-def test_a_continuous_run_requires_lateness(
-    cluster: sl.Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_continuous_run_requires_lateness(cluster: sl.Cluster, tmp_path: Path) -> None:
     job = pipeline(cluster)
     for begin in (job.run, job.start):
         with pytest.raises(sl.PipelineError, match="has a window but no lateness"):
             begin()
 
-    monkeypatch.syspath_prepend(tmp_path)
     file = tmp_path / "windows.py"
     file.write_text(
         f"import strandline as sl\nclient = sl.connect({cluster.bootstrap_servers!r})\n"
         "job = client.pipeline('p', 'FROM events', inputs={'events': 'in'}, window='1s', output='out')\n"
     )
-    assert service.main([str(file), "--keep-going"]) == 1
-    assert "has a window but no lateness" in capsys.readouterr().err
+    command = [sys.executable, "-m", "strandline", "run", str(file), "--keep-going"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=120)
+    assert result.returncode == 1
+    assert "has a window but no lateness" in result.stderr
     assert cluster.topics() == ["in"]
 
 
