@@ -153,7 +153,6 @@ nav:
       - strandline.explore: reference/python/explore.md
       - strandline.prometheus: reference/python/prometheus.md
       - strandline.opentelemetry: reference/python/opentelemetry.md
-      - reference/python/aliases.md
       - Classes:
           - Admin: reference/python/admin.md
           - AsyncAdmin: reference/python/async-admin.md

@@ -16,8 +16,7 @@ test uses one of these fixtures:
 | `kafka_explore` | function | Runs `strandline.explore.explore`, and fails the test on any finding |
 | `kafka_replay` | function | Runs `strandline.explore.replay` to compare two versions of a program |
 
-Every fixture is also available with a `strandline_` prefix, for projects that define their own
-`kafka_` fixtures.
+`strandline_cluster` is always the plugin's cluster, even if a project defines its own `kafka_cluster`.
 
 Set project-wide options under `[tool.pytest]` or `[tool.pytest.ini_options]` in pyproject.toml:
 
@@ -86,7 +85,7 @@ class _Run:
         self.clusters = clusters
         self.listening = listening
         self.topics_before_test: set[str] = set()
-        self.factories: dict[str, list[TopicFactory]] = {}
+        self.factories: dict[str, TopicFactory] = {}
         self.cached_fixture: _CachedFixture | None = None
         # Active user fixtures with a scope wider than one test that depend on the cluster, and so may hold clients.
         self.long_lived_fixtures: set[str] = set()
@@ -319,7 +318,7 @@ def kafka_cluster(strandline_cluster: Cluster) -> Cluster:
 
 
 @pytest.fixture
-def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[..., Report]:
+def kafka_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Callable[..., Report]:
     """A function that crash-tests a program, and fails the test if its delivery guarantee is violated.
 
     It accepts the arguments of `strandline.explore.explore` and returns the report. The cluster uses
@@ -347,7 +346,7 @@ def strandline_explore(request: pytest.FixtureRequest, _kafka_run: _Run) -> Call
 
 
 @pytest.fixture
-def strandline_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
+def kafka_replay(request: pytest.FixtureRequest) -> Callable[..., Differences]:
     """A function that runs two versions of a program on a snapshot and returns their differences.
 
     It accepts the arguments of `strandline.explore.replay`. A cluster restored from a snapshot uses the
@@ -364,26 +363,6 @@ def strandline_replay(request: pytest.FixtureRequest) -> Callable[..., Differenc
     return replay_and_show
 
 
-@pytest.fixture
-def kafka_explore(strandline_explore: Callable[..., Report]) -> Callable[..., Report]:
-    """A function that crash-tests a program, and fails the test if its delivery guarantee is violated.
-
-    It accepts the arguments of `strandline.explore.explore` and returns the report. The cluster uses
-    the configs and seed from the test's `kafka` marker.
-    """
-    return strandline_explore
-
-
-@pytest.fixture
-def kafka_replay(strandline_replay: Callable[..., Differences]) -> Callable[..., Differences]:
-    """A function that runs two versions of a program on a snapshot and returns their differences.
-
-    It accepts the arguments of `strandline.explore.replay`. A cluster restored from a snapshot uses the
-    configs from the test's `kafka` marker.
-    """
-    return strandline_replay
-
-
 def _uses_kafka(item: pytest.Item) -> bool:
     return "strandline_cluster" in getattr(item, "fixturenames", ())
 
@@ -395,7 +374,7 @@ def _topic_report(item: pytest.Item, run: _Run) -> str:
     from strandline.testing import report
     from strandline.testing._health import is_down
 
-    factory = next(iter(run.factories.get(item.nodeid, [])), None)
+    factory = run.factories.get(item.nodeid)
     fixtures = getattr(item, "funcargs", {})
     # A project may override `kafka_cluster` with a Strandline cluster or with an unrelated object.
     project_cluster = fixtures.get("kafka_cluster") if isinstance(fixtures.get("kafka_cluster"), Cluster) else None

@@ -1,13 +1,9 @@
-"""Fixtures that depend on a cluster, each available with a `kafka_` and a `strandline_` prefix.
-
-Each fixture depends only on fixtures with the same prefix. Overriding `kafka_cluster` or `kafka_topic` in a project
-therefore affects the other `kafka_` fixtures, but not the `strandline_` fixtures.
-"""
+"""The fixtures that depend on `kafka_cluster`, which a project may override."""
 
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import pytest
 
@@ -20,9 +16,15 @@ if TYPE_CHECKING:
     from strandline import AsyncProducer, Cluster, Consumer, Producer
     from strandline.testing import KafkaTopic, TopicFactory
 
-_NAMES = ("bootstrap", "schema_registry", "topic_factory", "topic", "producer", "async_producer", "consumer")
-__all__ = [f"{prefix}_{name}" for prefix in ("kafka", "strandline") for name in _NAMES]
-__all__ += ["_kafka_topics"]
+__all__ = [
+    "kafka_async_producer",
+    "kafka_bootstrap",
+    "kafka_consumer",
+    "kafka_producer",
+    "kafka_schema_registry",
+    "kafka_topic",
+    "kafka_topic_factory",
+]
 
 
 @pytest.fixture(scope="session")
@@ -32,25 +34,11 @@ def kafka_bootstrap(kafka_cluster: Cluster) -> str:
 
 
 @pytest.fixture(scope="session")
-def strandline_bootstrap(strandline_cluster: Cluster) -> str:
-    """The bootstrap servers of `strandline_cluster`, for use with any Kafka client."""
-    return strandline_cluster.bootstrap_servers
-
-
-@pytest.fixture(scope="session")
 def kafka_schema_registry(kafka_cluster: Cluster, _kafka_run: _Run) -> str:
     """The schema registry URL of `kafka_cluster`. Registered schemas persist until the cluster stops."""
-    return _registry(kafka_cluster, _kafka_run)
-
-
-@pytest.fixture(scope="session")
-def strandline_schema_registry(strandline_cluster: Cluster, _kafka_run: _Run) -> str:
-    """The schema registry URL of `strandline_cluster`."""
-    return _registry(strandline_cluster, _kafka_run)
-
-
-def _registry(cluster: Cluster, run: _Run) -> str:
-    return run.listening.registry if run.listening and run.is_listening(cluster) else cluster.schema_registry_url
+    if _kafka_run.listening and _kafka_run.is_listening(kafka_cluster):
+        return _kafka_run.listening.registry
+    return kafka_cluster.schema_registry_url
 
 
 @pytest.fixture
@@ -58,34 +46,18 @@ def kafka_topic_factory(
     request: pytest.FixtureRequest, kafka_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
 ) -> TopicFactory:
     """A function that creates topics for this test, with optional `suffix`, `num_partitions` and `config`."""
-    return _factory(request.node, kafka_cluster, _kafka_run, _kafka_cleanup)
-
-
-@pytest.fixture
-def strandline_topic_factory(
-    request: pytest.FixtureRequest, strandline_cluster: Cluster, _kafka_run: _Run, _kafka_cleanup: ExitStack
-) -> TopicFactory:
-    """A function that creates topics for this test in `strandline_cluster`."""
-    return _factory(request.node, strandline_cluster, _kafka_run, _kafka_cleanup)
-
-
-def _factory(node: Any, cluster: Cluster, run: _Run, cleanup: ExitStack) -> TopicFactory:
-    """Return the test's topic factory for a cluster, creating it on first use."""
     from strandline.testing import TopicFactory
 
-    factories = run.factories.setdefault(node.nodeid, [])
-    if known := next((factory for factory in factories if factory.cluster is cluster), None):
-        return known
-
+    node = request.node
     requested = _options.requested(node)
     config = _options.pairs(node.config, "strandline_topic_config")
     config |= requested["topic_config"]
     partitions = requested["num_partitions"] or _options.partitions(node.config)
 
-    factory = TopicFactory(cluster, node.name, partitions, config)
-    factories.append(factory)
-    cleanup.callback(_delete_topics, factory)
-    cleanup.callback(run.factories.pop, node.nodeid, None)
+    factory = TopicFactory(kafka_cluster, node.name, partitions, config)
+    _kafka_run.factories[node.nodeid] = factory
+    _kafka_cleanup.callback(_delete_topics, factory)
+    _kafka_cleanup.callback(_kafka_run.factories.pop, node.nodeid, None)
     return factory
 
 
@@ -98,25 +70,9 @@ def _delete_topics(factory: TopicFactory) -> None:
 
 
 @pytest.fixture
-def _kafka_topics() -> dict[int, KafkaTopic]:
-    """The test's topics by factory ID, so that `kafka_topic` and `strandline_topic` return the same topic."""
-    return {}
-
-
-@pytest.fixture
-def kafka_topic(kafka_topic_factory: TopicFactory, _kafka_topics: dict[int, KafkaTopic]) -> KafkaTopic:
+def kafka_topic(kafka_topic_factory: TopicFactory) -> KafkaTopic:
     """A new topic named after the test. It is a `str` subclass, so you can pass it to any Kafka client."""
-    return _topic(kafka_topic_factory, _kafka_topics)
-
-
-@pytest.fixture
-def strandline_topic(strandline_topic_factory: TopicFactory, _kafka_topics: dict[int, KafkaTopic]) -> KafkaTopic:
-    """A new topic in `strandline_cluster`, named after the test."""
-    return _topic(strandline_topic_factory, _kafka_topics)
-
-
-def _topic(factory: TopicFactory, topics: dict[int, KafkaTopic]) -> KafkaTopic:
-    return topics.get(id(factory)) or topics.setdefault(id(factory), factory())
+    return kafka_topic_factory()
 
 
 # The producer fixtures depend on the topic factory so that they flush and close before the topics are deleted.
@@ -127,32 +83,12 @@ def kafka_producer(kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _k
 
 
 @pytest.fixture
-def strandline_producer(
-    strandline_cluster: Cluster, strandline_topic_factory: TopicFactory, _kafka_cleanup: ExitStack
-) -> Producer:
-    """A producer for `strandline_cluster` that sends immediately and is closed after the test."""
-    return _kafka_cleanup.enter_context(strandline_cluster.producer(linger_ms=0))
-
-
-@pytest.fixture
 def kafka_async_producer(
     kafka_cluster: Cluster, kafka_topic_factory: TopicFactory, _kafka_cleanup: ExitStack
 ) -> AsyncProducer:
     """An asyncio producer that sends immediately (`linger.ms=0`) and is closed after the test."""
-    return _async_producer(kafka_cluster, _kafka_cleanup)
-
-
-@pytest.fixture
-def strandline_async_producer(
-    strandline_cluster: Cluster, strandline_topic_factory: TopicFactory, _kafka_cleanup: ExitStack
-) -> AsyncProducer:
-    """An asyncio producer for `strandline_cluster` that sends immediately and is closed after the test."""
-    return _async_producer(strandline_cluster, _kafka_cleanup)
-
-
-def _async_producer(cluster: Cluster, cleanup: ExitStack) -> AsyncProducer:
-    producer = cluster.async_producer(linger_ms=0)
-    cleanup.callback(_close_async_producer, producer)
+    producer = kafka_cluster.async_producer(linger_ms=0)
+    _kafka_cleanup.callback(_close_async_producer, producer)
     return producer
 
 
@@ -172,12 +108,3 @@ def _close_async_producer(producer: AsyncProducer) -> None:
 def kafka_consumer(kafka_cluster: Cluster, kafka_topic: KafkaTopic, _kafka_cleanup: ExitStack) -> Consumer:
     """A consumer that iterates over `kafka_topic` from beginning to end. Use `poll` to wait for messages."""
     return _kafka_cleanup.enter_context(kafka_cluster.consumer(kafka_topic, start="earliest", stop_at_end=True))
-
-
-@pytest.fixture
-def strandline_consumer(
-    strandline_cluster: Cluster, strandline_topic: KafkaTopic, _kafka_cleanup: ExitStack
-) -> Consumer:
-    """A consumer that iterates over `strandline_topic` from beginning to end."""
-    consumer = strandline_cluster.consumer(strandline_topic, start="earliest", stop_at_end=True)
-    return _kafka_cleanup.enter_context(consumer)

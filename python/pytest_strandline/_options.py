@@ -20,13 +20,7 @@ def requested(node: pytest.Item) -> dict[str, Any]:
     """Merge the marker arguments from a test's parameters, function, class and module. The nearest marker wins."""
     values: dict[str, Any] = {"config": {}, "topic_config": {}, **dict.fromkeys(_SINGLE)}
     for marker in markers(node):
-        arguments = dict(marker.kwargs)
-        if "partitions" in arguments:
-            from strandline._base.arguments import convert
-
-            names = {name: arguments.pop(name, None) for name in ("num_partitions", "partitions")}
-            arguments["num_partitions"] = convert.either(**names)
-
+        arguments = marker.kwargs
         unknown = [f"{name}=" for name in arguments if name not in values] + [repr(value) for value in marker.args]
         if unknown:
             pytest.fail(

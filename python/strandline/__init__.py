@@ -36,7 +36,7 @@ import atexit as _atexit
 from typing import TYPE_CHECKING
 
 from strandline import errors, types
-from strandline._base import advice as _advice, aliases as _aliases, exit_hooks as _exit_hooks
+from strandline._base import advice as _advice, exit_hooks as _exit_hooks
 from strandline._strandline import (
     Admin,
     AsyncAdmin,
@@ -54,7 +54,6 @@ from strandline._strandline import (
     DataDirTopic,
     Delivery,
     Disk,
-    Job,
     Message,
     Network,
     Producer,
@@ -73,9 +72,8 @@ from strandline.queue import AsyncQueue, Queue
 from strandline.results import Differences, Hits, Jobs, Metrics, Request, Requests
 from strandline.scan import Scan, committed
 from strandline.stream import Stream, merge
-from strandline.types import ProcessResult, TopicPartition, Worked
+from strandline.types import ProcessResult, TopicPartition
 
-_aliases.install()
 # `atexit` runs hooks in reverse order, so this one immediately precedes the extension module's.
 _atexit.register(_exit_hooks.run_before_close)
 
@@ -87,7 +85,7 @@ if TYPE_CHECKING:
     from strandline.export import Export, day, hour
     from strandline.mapping import AsyncTopicMapping, TopicMapping
     from strandline.mirror import Mirror, MirrorStatus
-    from strandline.pipeline import LivePipeline, Pipeline, PipelineStatus, rows, sessions, state, table
+    from strandline.pipeline import Pipeline, PipelineStatus, rows, sessions, state, table
     from strandline.postgres import Capture, Sink
     from strandline.view import View, ViewRun, ViewStatus
 else:
@@ -100,7 +98,7 @@ else:
         "export": ("Export", "day", "hour"),
         "mapping": ("AsyncTopicMapping", "TopicMapping"),
         "mirror": ("Mirror", "MirrorStatus"),
-        "pipeline": ("LivePipeline", "Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
+        "pipeline": ("Pipeline", "PipelineStatus", "rows", "sessions", "state", "table"),
         "postgres": ("Capture", "Sink"),
         "view": ("View", "ViewRun", "ViewStatus"),
     }
@@ -109,8 +107,6 @@ else:
         """Import a name on first use, to keep `import strandline` fast."""
         from importlib import import_module
 
-        if name in ("differences", "hits", "metrics", "requests"):
-            return import_module(f"strandline.{name}")
         for module, names in _LAZY.items():
             if name in names:
                 return getattr(import_module(f"strandline.{module}"), name)
@@ -147,12 +143,10 @@ __all__ = [
     "Export",
     "Group",
     "Hits",
-    "Job",
     "JobError",
     "JobStatus",
     "Jobs",
     "KafkaError",
-    "LivePipeline",
     "Message",
     "Metrics",
     "Mirror",
@@ -183,7 +177,6 @@ __all__ = [
     "View",
     "ViewRun",
     "ViewStatus",
-    "Worked",
     "__version__",
     "committed",
     "connect",

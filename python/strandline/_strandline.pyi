@@ -131,14 +131,11 @@ __all__ = [
     "DeliveryCompletions",
     "Disk",
     "HandlerMeter",
-    "Job",
     "Message",
-    "NativeAsyncJobs",
     "NativeAsyncQueueMessages",
     "NativeBatch",
     "NativeBatches",
     "NativeIndex",
-    "NativeJobs",
     "NativeMirror",
     "NativeObjects",
     "NativeQueue",
@@ -342,8 +339,6 @@ class _Convert:
     def micros(texts: Sequence[str]) -> list[int | None]: ...
     @staticmethod
     def likely_unit(number: int) -> tuple[str, int] | None: ...
-    @staticmethod
-    def either(**names: _T | None) -> _T | None: ...
 
 class _Connected:
     """Methods shared by `Cluster` and `Client`."""
@@ -353,12 +348,11 @@ class _Connected:
     def create_topic(
         self,
         name: TopicName,
-        num_partitions: int | None = None,
+        num_partitions: int = 1,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        partitions: int | None = None,
         **configs: ConfigValue,
     ) -> Topic:
         """Create a topic.
@@ -380,8 +374,6 @@ class _Connected:
         exist_ok : bool, default False
             Return an existing topic instead of raising an error. Its partition count and configuration are
             neither checked nor changed.
-        partitions : int, optional
-            Alias for `num_partitions`.
         **configs : ConfigValue
             Topic configuration as keyword arguments, with underscores instead of dots, such as
             `retention_ms=60_000`.
@@ -1448,9 +1440,7 @@ class _Connected:
         InvalidConfigError
             If a config name is unknown or its value is invalid.
         """
-    def doctor(
-        self, topic: TopicName | None = None, group_id: str | None = None, *, group: str | None = None
-    ) -> Diagnosis:
+    def doctor(self, topic: TopicName | None = None, group_id: str | None = None) -> Diagnosis:
         """Diagnose why a client cannot produce or consume.
 
         Checks every advertised broker address, TLS, authentication and clock skew, and looks for leaderless
@@ -1462,8 +1452,6 @@ class _Connected:
             Also check that this topic exists and contains records, and look for open transactions.
         group_id : str, optional
             Also check this consumer group's members, offsets, lag and subscribed topics.
-        group : str, optional
-            Alias for `group_id`.
 
         Returns
         -------
@@ -1873,15 +1861,13 @@ class Cluster(_Connected):
         RequestTimedOutError
             If the timeout expires.
         """
-    def broker(self, broker: int | None = None, *, id: int | None = None) -> Broker:
+    def broker(self, broker: int) -> Broker:
         """Look up a broker by node ID.
 
         Parameters
         ----------
         broker : int
             Node ID of the broker.
-        id : int, optional
-            Alias for `broker`.
 
         Returns
         -------
@@ -2951,10 +2937,9 @@ class Producer(_Producers):
         | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
         key: str | list[str] | None = None,
-        key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
+        key_format: Literal["binary", "text"] | ValueFormat | None = None,
         key_schema: Schema | None = None,
-        keep: bool = False,
-        keep_key: bool = False,
+        keep: bool = True,
         value: str | list[str] | None = None,
         value_format: ValueFormat | None = None,
         schema: Schema | None = None,
@@ -2993,17 +2978,15 @@ class Producer(_Producers):
             columns is encoded as a JSON object. By default, records have no key.
         key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
             Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-            `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
-            `"text"`, which matches `send`.
+            `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as text, as by `send`, unless
+            you pass `"binary"`.
         key_schema : Schema, optional
             Key schema. Accepts the same types as `schema`.
-        keep : bool, default False
-            Also include the `key` and `timestamp` columns in the value.
-        keep_key : bool, default False
-            Also include the `key` columns in the value.
+        keep : bool, default True
+            Include the `key` and `timestamp` columns in the value. Ignored if you pass `value` or `schema`.
         value : str or list of str, optional
             Column to use as the record value, or a list of columns to encode as an object. By default, the
-            value is an object containing every column not named in another argument.
+            value is an object containing every column except `partition`, `headers` and `tombstones`.
         value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
             Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
@@ -3028,8 +3011,8 @@ class Producer(_Producers):
             Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
             deletes their key from a compacted topic.
         allow_nan : bool, default False
-            Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
-            these values.
+            Write `NaN` and `Infinity` to JSON, which scans and Python's `json` module can read. Otherwise, NaN
+            is written as null, and a row with an infinite number fails.
         pace : float, optional
             Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
             3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
@@ -3068,7 +3051,7 @@ class Producer(_Producers):
         >>> sent
         SentTable(rows=2, partitions={0: SentPartition(rows=2, first_offset=0, last_offset=1)}, failed=[])
         >>> values
-        ['{"to":"IAH","delay":11}', '{"to":"MIA","delay":null}']
+        ['{"carrier":"UA","to":"IAH","delay":11}', '{"carrier":"AA","to":"MIA","delay":null}']
         >>> copied.rows
         2
         """
@@ -3261,10 +3244,9 @@ class AsyncProducer(_Producers):
         | Sequence[Mapping[str, Any] | Dataclass | Model | ProtobufMessage],
         *,
         key: str | list[str] | None = None,
-        key_format: Literal["binary", "text", "utf8"] | ValueFormat | None = None,
+        key_format: Literal["binary", "text"] | ValueFormat | None = None,
         key_schema: Schema | None = None,
-        keep: bool = False,
-        keep_key: bool = False,
+        keep: bool = True,
         value: str | list[str] | None = None,
         value_format: ValueFormat | None = None,
         schema: Schema | None = None,
@@ -3300,17 +3282,15 @@ class AsyncProducer(_Producers):
             columns is encoded as a JSON object. By default, records have no key.
         key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
             Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-            `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
-            `"text"`, which matches `send`.
+            `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as text, as by `send`, unless
+            you pass `"binary"`.
         key_schema : Schema, optional
             Key schema. Accepts the same types as `schema`.
-        keep : bool, default False
-            Also include the `key` and `timestamp` columns in the value.
-        keep_key : bool, default False
-            Also include the `key` columns in the value.
+        keep : bool, default True
+            Include the `key` and `timestamp` columns in the value. Ignored if you pass `value` or `schema`.
         value : str or list of str, optional
             Column to use as the record value, or a list of columns to encode as an object. By default, the
-            value is an object containing every column not named in another argument.
+            value is an object containing every column except `partition`, `headers` and `tombstones`.
         value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
             Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
@@ -3335,8 +3315,8 @@ class AsyncProducer(_Producers):
             Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
             deletes their key from a compacted topic.
         allow_nan : bool, default False
-            Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
-            these values.
+            Write `NaN` and `Infinity` to JSON, which scans and Python's `json` module can read. Otherwise, NaN
+            is written as null, and a row with an infinite number fails.
         pace : float, optional
             Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
             3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
@@ -4362,8 +4342,6 @@ class QueueMessage(Message):
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None, /
     ) -> None: ...
 
-Job = QueueMessage
-
 @final
 class Consumer(_Consumers):
     """A client that reads messages from topics, on its own or as part of a consumer group.
@@ -4936,7 +4914,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -5005,7 +4984,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -5074,7 +5054,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -5129,7 +5110,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -5201,7 +5183,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -5271,7 +5254,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -5334,7 +5318,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -5391,7 +5376,8 @@ class _Scannable:
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
         progress : bool or callable, optional
@@ -5434,8 +5420,8 @@ class _Scannable:
         included. The default columns are `partition`, `offset`, `timestamp`, `key`, `value` and `headers`.
 
         For JSON values, `to_pyarrow`, `to_pandas`, `to_polars` and `write_parquet` include every field of
-        every record. If you read batch by batch, the scan infers its schema from a sample and warns about
-        any fields missing from that schema.
+        every record. If you read batch by batch, the scan infers its schema from a sample, and raises at a
+        field that is missing from that schema.
 
         Parameters
         ----------
@@ -5459,7 +5445,8 @@ class _Scannable:
             dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
             If a requested field is not in the records sampled for schema inference, all records are
             searched for it. `"header:NAME"` selects the last header with that name as text, and
-            `"header_bytes:NAME"` selects it as bytes.
+            `"header_bytes:NAME"` selects it as bytes. If a field has the name of a default column, select
+            `"value.NAME"` or `"record:NAME"`.
         headers : bool, default True
             Include the `headers` column. Disable this for operations that do not support list columns, such
             as CSV export or `drop_duplicates` in pandas.
@@ -5522,8 +5509,8 @@ class _Scannable:
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.
         strict : bool, default False
-            Raise instead of warning if requested rows are missing, if `commit` detects an overlapping run, or
-            if a `with` block would commit rows without reading any.
+            Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            past the end of the topic.
         check_crcs : bool, default True
             Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
 
@@ -5537,6 +5524,8 @@ class _Scannable:
         ------
         UnknownTopicOrPartitionError
             If the topic does not exist.
+        OffsetOutOfRangeError
+            If records after the start offset or start time were deleted.
         ValueError
             If an argument is invalid.
 
@@ -5569,9 +5558,6 @@ class Topic(_Scannable):
     @property
     def name(self) -> str:
         """The topic name."""
-    @property
-    def partitions(self) -> int:
-        """Alias for `num_partitions`."""
     @property
     def num_partitions(self) -> int:
         """The number of partitions."""
@@ -5633,6 +5619,7 @@ class Topic(_Scannable):
     def stream(
         self,
         start: Position = "latest",
+        end: Position | None = None,
         *,
         partitions: Numbers | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
@@ -5668,6 +5655,9 @@ class Topic(_Scannable):
             duration before now. `"latest"` reads the records written after this call. If you pass a time,
             the stream starts at the first record at or after that time, and returns all subsequent records
             regardless of timestamp.
+        end : Position, optional
+            Where to stop (exclusive). The stream then returns the same rows as `scan(start, end)`, and `start`
+            defaults to `"earliest"`. A time cannot be combined with `group_id`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
         columns : list of str or dict of str to str, optional
@@ -5711,7 +5701,7 @@ class Topic(_Scannable):
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
-            Raise `OffsetOutOfRangeError` if requested records are missing, instead of warning and skipping them.
+            Also raise `OffsetOutOfRangeError` if a single offset is past the end of the topic.
         on_assign : callable, optional
             Called with a list of `TopicPartition` after the group assigns partitions. Callbacks run while
             you read the stream.
@@ -5725,15 +5715,14 @@ class Topic(_Scannable):
         Returns
         -------
         Stream
-            An iterator of `pyarrow.RecordBatch`, which is unbounded unless you pass `stop_at_end`.
+            An iterator of `pyarrow.RecordBatch`, which is unbounded unless you pass `end` or `stop_at_end`.
 
         Raises
         ------
         UnknownTopicOrPartitionError
             If the topic does not exist or is deleted while streaming.
         OffsetOutOfRangeError
-            If retention deletes unread records and the stream is strict or has no group. Other
-            streams log a warning and skip to the first available record.
+            If retention deletes unread records.
         ValueError
             If an argument is invalid.
 
@@ -6115,8 +6104,6 @@ class _Admins:
         exist_ok : bool, default False
             Return an existing topic instead of raising an error. Its partition count and configuration are
             neither checked nor changed.
-        partitions : int, optional
-            Alias for `num_partitions`.
         **configs : ConfigValue
             Topic configuration as keyword arguments, with underscores instead of dots, such as
             `retention_ms=60_000`.
@@ -6213,8 +6200,6 @@ class _Admins:
             Topic to add partitions to.
         num_partitions : int
             New total number of partitions.
-        total : int, optional
-            Alias for `num_partitions`.
 
         Raises
         ------
@@ -6238,8 +6223,6 @@ class _Admins:
             Describe the cluster-wide broker defaults.
         documentation : bool, default False
             Include the broker's documentation for each config.
-        group : str, optional
-            Alias for `group_id`.
 
         Returns
         -------
@@ -6274,8 +6257,6 @@ class _Admins:
             Validate the change without applying it.
         validate_only : bool, optional
             Alias for `dry_run`.
-        group : str, optional
-            Alias for `group_id`.
 
         Raises
         ------
@@ -6700,18 +6681,6 @@ class _Admins:
         DelegationTokenAuthDisabledError
             If `delegation.token.secret.key` is not set on the brokers.
         """
-    def list_offsets(self, *args: Any, **kwargs: Any) -> Any:
-        """Alias for `committed_offsets`.
-
-        Parameters
-        ----------
-        group_id : str
-            Group ID.
-        partitions : list of TopicPartition, optional
-            Partitions to look up. Defaults to all partitions with a committed offset.
-        group : str, optional
-            Alias for `group_id`.
-        """
     def committed_offsets(self, *args: Any, **kwargs: Any) -> Any:
         """Return a group's committed offsets.
 
@@ -6736,8 +6705,6 @@ class _Admins:
             Group ID.
         offsets : dict of TopicPartition to int or CommittedOffset
             Next offset to read in each partition.
-        group : str, optional
-            Alias for `group_id`.
 
         Raises
         ------
@@ -6753,8 +6720,6 @@ class _Admins:
             Group ID.
         partitions : list of TopicPartition
             Partitions to delete offsets for.
-        group : str, optional
-            Alias for `group_id`.
 
         Raises
         ------
@@ -6929,8 +6894,6 @@ class _Admins:
         ----------
         broker : int
             ID of the node to remove.
-        node : int, optional
-            Alias for `broker`.
 
         Raises
         ------
@@ -6946,8 +6909,6 @@ class _Admins:
         ----------
         group_id : str
             ID of the queue's share group.
-        group : str, optional
-            Alias for `group_id`.
 
         Returns
         -------
@@ -6972,8 +6933,6 @@ class _Admins:
             Group that failed to process the records.
         dead_letter : str or Topic
             Dead-letter topic to read from.
-        group : str, optional
-            Alias for `group_id`.
 
         Returns
         -------
@@ -7057,8 +7016,6 @@ class _Admins:
             Also check that this topic exists and contains records, and look for open transactions.
         group_id : str, optional
             Also check this consumer group's members, offsets, lag and subscribed topics.
-        group : str, optional
-            Alias for `group_id`.
 
         Returns
         -------
@@ -7115,12 +7072,11 @@ class Admin(_Admins):
     def create_topic(
         self,
         name: TopicName,
-        num_partitions: int | None = None,
+        num_partitions: int = 1,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        partitions: int | None = None,
         **configs: ConfigValue,
     ) -> Topic: ...
     def create_topics(
@@ -7136,9 +7092,7 @@ class Admin(_Admins):
     def delete_topics(self, names: Topics) -> None: ...
     def list_topics(self, internal: bool = False) -> list[str]: ...
     def describe_topics(self, names: Topics | None = None) -> list[TopicDescription]: ...
-    def create_partitions(
-        self, topic: TopicName, num_partitions: int | None = None, *, total: int | None = None
-    ) -> None: ...
+    def create_partitions(self, topic: TopicName, num_partitions: int) -> None: ...
     def describe_configs(
         self,
         *,
@@ -7147,7 +7101,6 @@ class Admin(_Admins):
         broker: int | None = None,
         all_brokers: bool = False,
         documentation: bool = False,
-        group: str | None = None,
     ) -> dict[str, ConfigEntry]: ...
     def alter_configs(
         self,
@@ -7162,7 +7115,6 @@ class Admin(_Admins):
         subtract: Configs | None = None,
         dry_run: bool | None = None,
         validate_only: bool | None = None,
-        group: str | None = None,
     ) -> None: ...
     def list_groups(self) -> list[GroupListing]: ...
     def describe_groups(self, groups: Names) -> list[GroupDescription]: ...
@@ -7227,26 +7179,15 @@ class Admin(_Admins):
     def renew_delegation_token(self, token: DelegationToken | str, period: Duration | None = None) -> _datetime: ...
     def expire_delegation_token(self, token: DelegationToken | str, after: Duration | None = None) -> _datetime: ...
     def describe_delegation_tokens(self, owners: Names | None = None) -> list[DelegationToken]: ...
-    def list_offsets(
-        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
-    ) -> dict[TopicPartition, CommittedOffset]: ...
     def committed_offsets(
         self, group_id: str, partitions: Partitions | None = None
     ) -> dict[TopicPartition, CommittedOffset]: ...
-    def alter_offsets(
-        self, group_id: str | None = None, offsets: Offsets | None = None, *, group: str | None = None
-    ) -> None: ...
-    def delete_offsets(
-        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
-    ) -> None: ...
+    def alter_offsets(self, group_id: str, offsets: Offsets) -> None: ...
+    def delete_offsets(self, group_id: str, partitions: Partitions) -> None: ...
     def earliest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
     def latest_offsets(self, partitions: Partitions) -> dict[TopicPartition, int]: ...
-    def count_jobs(
-        self, group_id: str | None = None, *, group: str | None = None
-    ) -> dict[TopicPartition, QueueMessageCounts]: ...
-    def redrive(
-        self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
-    ) -> RedriveResult: ...
+    def count_jobs(self, group_id: str) -> dict[TopicPartition, QueueMessageCounts]: ...
+    def redrive(self, group_id: str, dead_letter: TopicName) -> RedriveResult: ...
     def _estimate_records(self, ranges: OffsetRanges) -> dict[TopicPartition, tuple[int, bool]]: ...
     def _describe_log_dirs_for(self, partitions: Partitions) -> list[LogDir]: ...
     def _preconnect_all(self) -> None: ...
@@ -7287,12 +7228,10 @@ class Admin(_Admins):
         self, targets: Mapping[TopicPartition, Sequence[int] | None] | Mapping[tuple[str, int], Sequence[int] | None]
     ) -> None: ...
     def list_partition_reassignments(self) -> dict[TopicPartition, Reassignment]: ...
-    def unregister(self, broker: int | None = None, *, node: int | None = None) -> None: ...
+    def unregister(self, broker: int) -> None: ...
     def describe_cluster(self) -> ClusterDescription: ...
     def describe_log_dirs(self, brokers: Numbers | None = None) -> list[LogDir]: ...
-    def doctor(
-        self, topic: TopicName | None = None, group_id: str | None = None, *, group: str | None = None
-    ) -> Diagnosis: ...
+    def doctor(self, topic: TopicName | None = None, group_id: str | None = None) -> Diagnosis: ...
 
 @final
 class AsyncAdmin(_Admins):
@@ -7336,12 +7275,11 @@ class AsyncAdmin(_Admins):
     def create_topic(
         self,
         name: TopicName,
-        num_partitions: int | None = None,
+        num_partitions: int = 1,
         replication_factor: int | None = None,
         config: Settings | None = None,
         *,
         exist_ok: bool = False,
-        partitions: int | None = None,
         **configs: ConfigValue,
     ) -> Coroutine[Any, Any, Topic]: ...
     def create_topics(
@@ -7357,9 +7295,7 @@ class AsyncAdmin(_Admins):
     def delete_topics(self, names: Topics) -> Coroutine[Any, Any, None]: ...
     def list_topics(self, internal: bool = False) -> Coroutine[Any, Any, list[str]]: ...
     def describe_topics(self, names: Topics | None = None) -> Coroutine[Any, Any, list[TopicDescription]]: ...
-    def create_partitions(
-        self, topic: TopicName, num_partitions: int | None = None, *, total: int | None = None
-    ) -> Coroutine[Any, Any, None]: ...
+    def create_partitions(self, topic: TopicName, num_partitions: int) -> Coroutine[Any, Any, None]: ...
     def describe_configs(
         self,
         *,
@@ -7368,7 +7304,6 @@ class AsyncAdmin(_Admins):
         broker: int | None = None,
         all_brokers: bool = False,
         documentation: bool = False,
-        group: str | None = None,
     ) -> Coroutine[Any, Any, dict[str, ConfigEntry]]: ...
     def alter_configs(
         self,
@@ -7383,7 +7318,6 @@ class AsyncAdmin(_Admins):
         subtract: Configs | None = None,
         dry_run: bool | None = None,
         validate_only: bool | None = None,
-        group: str | None = None,
     ) -> Coroutine[Any, Any, None]: ...
     def list_groups(self) -> Coroutine[Any, Any, list[GroupListing]]: ...
     def describe_groups(self, groups: Names) -> Coroutine[Any, Any, list[GroupDescription]]: ...
@@ -7452,26 +7386,15 @@ class AsyncAdmin(_Admins):
         self, token: DelegationToken | str, after: Duration | None = None
     ) -> Coroutine[Any, Any, _datetime]: ...
     def describe_delegation_tokens(self, owners: Names | None = None) -> Coroutine[Any, Any, list[DelegationToken]]: ...
-    def list_offsets(
-        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, dict[TopicPartition, CommittedOffset]]: ...
     def committed_offsets(
         self, group_id: str, partitions: Partitions | None = None
     ) -> Coroutine[Any, Any, dict[TopicPartition, CommittedOffset]]: ...
-    def alter_offsets(
-        self, group_id: str | None = None, offsets: Offsets | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, None]: ...
-    def delete_offsets(
-        self, group_id: str | None = None, partitions: Partitions | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, None]: ...
+    def alter_offsets(self, group_id: str, offsets: Offsets) -> Coroutine[Any, Any, None]: ...
+    def delete_offsets(self, group_id: str, partitions: Partitions) -> Coroutine[Any, Any, None]: ...
     def earliest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
     def latest_offsets(self, partitions: Partitions) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
-    def count_jobs(
-        self, group_id: str | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, dict[TopicPartition, QueueMessageCounts]]: ...
-    def redrive(
-        self, group_id: str | None = None, dead_letter: TopicName | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, RedriveResult]: ...
+    def count_jobs(self, group_id: str) -> Coroutine[Any, Any, dict[TopicPartition, QueueMessageCounts]]: ...
+    def redrive(self, group_id: str, dead_letter: TopicName) -> Coroutine[Any, Any, RedriveResult]: ...
     def count_records(self, ranges: OffsetRanges) -> Coroutine[Any, Any, dict[TopicPartition, int]]: ...
     def offsets_for_times(
         self, timestamps: Moments
@@ -7510,12 +7433,10 @@ class AsyncAdmin(_Admins):
         self, targets: Mapping[TopicPartition, Sequence[int] | None] | Mapping[tuple[str, int], Sequence[int] | None]
     ) -> Coroutine[Any, Any, None]: ...
     def list_partition_reassignments(self) -> Coroutine[Any, Any, dict[TopicPartition, Reassignment]]: ...
-    def unregister(self, broker: int | None = None, *, node: int | None = None) -> Coroutine[Any, Any, None]: ...
+    def unregister(self, broker: int) -> Coroutine[Any, Any, None]: ...
     def describe_cluster(self) -> Coroutine[Any, Any, ClusterDescription]: ...
     def describe_log_dirs(self, brokers: Numbers | None = None) -> Coroutine[Any, Any, list[LogDir]]: ...
-    def doctor(
-        self, topic: TopicName | None = None, group_id: str | None = None, *, group: str | None = None
-    ) -> Coroutine[Any, Any, Diagnosis]: ...
+    def doctor(self, topic: TopicName | None = None, group_id: str | None = None) -> Coroutine[Any, Any, Diagnosis]: ...
     def __aenter__(self) -> Coroutine[Any, Any, Self]: ...
     def __aexit__(
         self, *_exception: type[BaseException] | BaseException | TracebackType | None
@@ -7602,7 +7523,7 @@ class NativeScan:
     def is_inherited(self) -> bool:
         """Whether the scan was created before this process was forked, so that only `state` works."""
     def check_start_time(self) -> None:
-        """Warn, or raise if the scan is strict, if records at or after its start time may have been deleted."""
+        """Raise if records at or after its start time may have been deleted."""
     def trimmed(self) -> NativeScan:
         """Return the same rows, without the offsets after the limit."""
     def tails(self, rows: int) -> NativeScan:
@@ -7672,7 +7593,7 @@ class NativeScan:
     def within(self, ranges: Sequence[tuple[int, int, int]]) -> NativeScan:
         """Return the same scan with only these offsets: partition, first offset, and the offset after the last."""
     def check_ranges(self, ranges: Sequence[tuple[int, int, int]]) -> None:
-        """Warn, or raise if the scan is strict, unless the topic contains these offsets."""
+        """Raise unless the topic contains these offsets."""
     def stacked(self, unit: int, row_size: int | None) -> NDArray[Any]:
         """Return the values as the rows of a byte array. Without `row_size`, the first record decides."""
     def declared_metadata(self, key: str) -> str | None:
@@ -7747,6 +7668,8 @@ class NativeStream:
         """Pause or resume these partitions."""
     def paused(self) -> list[int]:
         """Return the paused partitions."""
+    def limit_commits(self, offsets: dict[int, int]) -> None:
+        """Never commit beyond these offsets, until the next call. Other partitions have no limit."""
     def end_offsets(self) -> dict[int, int]:
         """Return the offset after the last readable record of each partition."""
     def commit(self) -> None:
@@ -7839,9 +7762,6 @@ class NativeAsyncQueueMessages:
     def __aiter__(self) -> Self: ...
     def __anext__(self) -> Coroutine[Any, Any, QueueMessage]: ...
 
-NativeJobs = NativeQueueMessages
-NativeAsyncJobs = NativeAsyncQueueMessages
-
 @final
 class NativeBatches:
     """An iterator over the batches of a scan."""
@@ -7873,7 +7793,7 @@ class NativeBatches:
     def mark_yielded(self) -> None:
         """Record that `to_batches` yields the last batch, so that a `with` block can commit it."""
     def keep_quiet(self) -> None:
-        """End without warnings, because the caller reads `left_out`."""
+        """Neither warn nor fail at a field without a column, because the caller reads `left_out`."""
     def __iter__(self) -> Self: ...
     def __next__(self) -> NativeBatch: ...
 

@@ -453,7 +453,7 @@ def without_broker_warnings() -> Iterator[None]:
 
 def _create_topic(cluster: sl.Cluster, brokers: int, step: Step) -> sl.Topic:
     """Create the topic, with up to three replicas."""
-    topic = cluster.create_topic(TOPIC, partitions=PARTITIONS)
+    topic = cluster.create_topic(TOPIC, num_partitions=PARTITIONS)
     replicas = min(brokers, 3)
     step.description = f"{PARTITIONS} partitions" + (f", {replicas} replicas" if brokers > 1 else "")
     if brokers > 1:

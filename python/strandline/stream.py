@@ -123,8 +123,6 @@ class Stream:
         """Return the offset that follows the last readable record in each partition."""
         return self._native.end_offsets()
 
-    end_offsets = latest_offsets
-
     def seek(self, offsets: Mapping[int, int] | Mapping[str, int]) -> None:
         """Seek to the given offsets, for example to reprocess records after an aborted transaction.
 

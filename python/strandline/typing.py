@@ -110,7 +110,7 @@ Configs: TypeAlias = Mapping[str, Any]
 Settings: TypeAlias = Configs | PathName
 """A mapping of Kafka config names to values, or the path to a properties file."""
 
-Format: TypeAlias = Literal["binary", "text", "utf8", "int16", "int32", "int64", "float32", "float64"]
+Format: TypeAlias = Literal["binary", "text", "int16", "int32", "int64", "float32", "float64"]
 """A scalar format for decoding keys or values.
 
 Numbers are big-endian, as written by Kafka's serializers.

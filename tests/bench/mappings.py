@@ -87,7 +87,7 @@ def main() -> None:
     with sl.Cluster(isolation="process") as cluster:
         topic = cluster.create_topic("features", num_partitions=PARTITIONS)
         with cluster.producer() as producer:
-            producer.send_table(topic, frame, key="user", keep_key=False)
+            producer.send_table(topic, frame, key="user", keep=False)
         for value_format in FORMATS:
             label = f'`value_format="{value_format}"`'
             loop = {"consumer loop": partial(count_by_loop, cluster, value_format)}

@@ -39,7 +39,9 @@ def ours(bootstrap: str, job: str, topic: str, _count: int) -> None:
     """Run a job to the end of its input."""
     import strandline as sl
 
-    inputs = {"events": sl.rows(topic, time="ts")} | ({"users": sl.table("users", key="user")} if job == "join" else {})
+    inputs = {"events": sl.rows(topic, time="ts")} | (
+        {"users": sl.table("users", key_format="user")} if job == "join" else {}
+    )
     windows = {"window": "1m", "lateness": "5s"} if job == "window" else {}
     name = f"ours-{job}-{os.getpid()}"
     query: str | dict[str, str] = JOBS[job]
@@ -115,7 +117,7 @@ def fill(bootstrap: str, job: str, topic: str, count: int) -> None:
                 amount=number.hash(3) % 10_000 / 100,
                 page=pl.format("/page/{}", number.hash(4) % 100),
             )
-            producer.send_table(topic, events, key="user", keep_key=True)
+            producer.send_table(topic, events, key="user")
 
 
 def latency(client: Any) -> float:
@@ -182,7 +184,7 @@ def main(count: int, peer: str | None, only_cpu: bool, write: bool, jobs: list[s
         cluster.create_topic("users", num_partitions=4)
         with cluster.producer() as producer:
             users = [{"user": f"u{number}", "country": f"c{number % 50}"} for number in range(1_000)]
-            producer.send_table("users", users, key="user", keep_key=True)
+            producer.send_table("users", users, key="user")
         for events in {FEW, count}:
             for kind in {job if job == "totals" else "events" for job in jobs}:
                 cost(sys.executable, "fill", bootstrap, kind, f"{kind}-{events}", events)

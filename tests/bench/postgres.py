@@ -68,7 +68,7 @@ def fill(_job: str, bootstrap: str, _url: str, _name: str, count: int) -> None:
             i = pl.int_range(first, min(count, first + 1_000_000))
             at, name = pl.from_epoch(1_700_000_000 + i), pl.format("u{}", i % 1000)
             rows = pl.select(id=i, at=at, name=name, kind=pl.lit("view"), amount=i % 10_000 / 100, n=i % 7)
-            producer.send_table(f"rows-{count}", rows, key="id", keep_key=True)
+            producer.send_table(f"rows-{count}", rows, key="id")
 
 
 def cost(python: str, *arguments: object, script: str = __file__) -> tuple[float, float]:

@@ -33,7 +33,7 @@ def main(count: int, write: bool) -> None:
     with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
         topic = cluster.create_topic("orders", num_partitions=4)
         with cluster.producer() as producer:
-            producer.send_table(topic, orders, key="customer", keep_key=True)
+            producer.send_table(topic, orders, key="customer")
 
         def by_hand(query: str, rows: object) -> duckdb.DuckDBPyRelation:
             duckdb.register("orders", rows)

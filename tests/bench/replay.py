@@ -231,7 +231,7 @@ def measure_scan(megabytes: float) -> Runs:
     runs = []
     with read_ahead(DEFAULT_READ_AHEAD_KIB), tempfile.TemporaryDirectory() as path:
         with sl.open_cluster(path) as cluster, cluster.producer(compression_type="none") as producer:
-            cluster.create_topic("events", partitions=4)
+            cluster.create_topic("events", num_partitions=4)
             value = os.urandom(500)
             for number in range(int(megabytes * 1e6) // len(value)):
                 producer.send("events", value, partition=number // 1000 % 4)

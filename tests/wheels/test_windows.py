@@ -31,7 +31,7 @@ def send(client: sl.Cluster | sl.Client, topic: str, *values: str, key: str | No
 
 def values(client: sl.Cluster | sl.Client, topic: str) -> list[str]:
     """Return a topic's values, asserting that a scan and a consumer agree on them."""
-    scanned = client.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist()
+    scanned = client.topic(topic).scan(value_format="text").to_pyarrow()["value"].to_pylist()
     with client.consumer(topic, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         assert [message.value.decode() for message in consumer] == scanned
     return scanned
@@ -190,7 +190,7 @@ def test_a_queue_gives_each_job_to_one_worker() -> None:
                 queue.stop()
 
         with cluster.queue("emails", group_id="senders", idle_timeout=60) as queue:
-            assert queue.run(work, workers=4).done == 20
+            assert queue.process(work, workers=4).done == 20
         assert sorted(done) == list(range(20))
 
 

@@ -343,8 +343,9 @@ class StateLog(Generic[StateT]):
     def send_rows(self, topic: str, table: pa.Table, **options: Any) -> None:
         """Send rows, passing `options` to `send_table`. Raise `RefusedRow` if a row fails with a permanent error."""
         self._begin_transaction()
+        options.setdefault("keep", False)
         if not options.get("key_schema"):
-            # A job's key encoding is fixed, so the producer's advice about UUID keys does not apply.
+            # Stored jobs have written UUID keys as 16 bytes, and their later updates must match those keys.
             options.setdefault("key_format", "binary")
 
         try:

@@ -171,7 +171,7 @@ class Publisher:
                     return False
                 replication_factor = self._replication_factor(inputs)
                 create_topic(self._client, topic, partitions=1, replicas=replication_factor, configs=STATE_CONFIGS)
-                topics.once_known(lambda: self._client.topic(topic).partitions, time.sleep)
+                topics.once_known(lambda: self._client.topic(topic).num_partitions, time.sleep)
         self._has_checked_topic = True
         return True
 

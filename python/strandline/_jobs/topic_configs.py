@@ -60,7 +60,9 @@ def create_topic(
     # A rejection identifies the offending config only in free text, so each candidate is tried.
     for candidate in configs.candidates():
         try:
-            client.create_topic(topic, partitions, replicas, config=candidate, exist_ok=True)
+            client.create_topic(
+                topic, 1 if partitions is None else partitions, replicas, config=candidate, exist_ok=True
+            )
         except REJECTIONS as error:
             rejections.append(error)
             continue

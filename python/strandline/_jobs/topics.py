@@ -42,7 +42,7 @@ def is_topic_name(name: str) -> bool:
 def exists(client: Connected, topic: str) -> bool:
     """Return whether a topic exists."""
     try:
-        return bool(client.topic(topic).partitions)
+        return bool(client.topic(topic).num_partitions)
     except errors.UnknownTopicOrPartitionError:
         return False
 

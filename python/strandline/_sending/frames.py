@@ -198,7 +198,7 @@ class _Columns:
         """Serialize objects as JSON. For Avro and Protobuf, strings are returned unquoted."""
         try:
             texts = _json_texts(cells, "key" if name in self.keys else "value", self.allow_nan and self.is_field(name))
-        except TypeError as error:
+        except (TypeError, ValueError) as error:
             raise ValueError(f"column {name!r}: {error}") from error
 
         if self.is_json or name in self.keys:

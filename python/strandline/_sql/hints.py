@@ -13,11 +13,6 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan
 
-# Keep in sync with the same message in `src/tables/scan/schema.rs`.
-MOVED_COLUMNS = (
-    "If the column was passed to send_table() as key= or timestamp=, read the key or timestamp column: "
-    "send_table() omits it from the value unless keep=True"
-)
 _HEADER_COLUMNS = (
     "Only topics and scans have header columns. If the query reads several tables, qualify the header with the scan's "
     'name, as in orders."header:id". If columns= renames a header, use its new name'
@@ -198,10 +193,8 @@ def for_binding(
 
     flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]
     has_fields = any(content == "field" for scan in flat_scans for _, content in scan.columns)
-    if has_fields and has_unknown_field:
-        if "schema" in options:
-            yield "schema= applies to every topic in the query, so it must list the fields of all of them"
-        yield MOVED_COLUMNS
+    if has_fields and has_unknown_field and "schema" in options:
+        yield "schema= applies to every topic in the query, so it must list the fields of all of them"
 
 
 def _unnest_advice(scan: NativeScan) -> str:

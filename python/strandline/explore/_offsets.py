@@ -41,7 +41,7 @@ def positions(admin: Admin, inputs: Collection[Input]) -> list[Position]:
                 lags = {name: counts.lag for name, counts in jobs.items()}
                 starts = {name: counts.start for name, counts in jobs.items()}
             else:
-                starts = {name: committed.offset for name, committed in admin.list_offsets(group_id).items()}
+                starts = {name: committed.offset for name, committed in admin.committed_offsets(group_id).items()}
             offsets = {name: max(first, starts.get(name, first)) for name, first in offsets.items()}
 
         ranges = {name: (offsets[name], ends[name]) for name in partitions if offsets[name] < ends[name]}
@@ -84,5 +84,5 @@ def rewind(admin: Admin) -> None:
             admin.delete_groups([group.group_id])
             continue
         topics = set(admin.list_topics())
-        if partitions := [name for name in admin.list_offsets(group.group_id) if name.topic in topics]:
+        if partitions := [name for name in admin.committed_offsets(group.group_id) if name.topic in topics]:
             admin.alter_offsets(group.group_id, admin.earliest_offsets(partitions))

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from strandline._strandline import NativeScan, Topic
 
-MOVED_KEY = "If the column is sent as the record key, use send_table(keep=True) to include it in the value"
-
 
 def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:
     """Return the top-level fields in a sample of the records, or an empty list if the values are not objects."""

@@ -16,7 +16,7 @@ from strandline._sql.table_source import table_name_for
 from strandline._sql.upstream import is_captured
 from strandline.export import _captured as captured, _deletions as deletions, _partitioning as partitioning
 from strandline.export._columns import paths, required, without_required
-from strandline.export._declarations import MOVED_KEY, declaration, fields_after_change, sampled_fields
+from strandline.export._declarations import declaration, fields_after_change, sampled_fields
 from strandline.export._specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
 from strandline.export._target import visible
 from strandline.scan import _formats as formats, _latest as latest, _reading as reading
@@ -155,7 +155,7 @@ class Reader:
         """Set the rejection reason for each row that has a null in a key column or a required field."""
         for name in self._spec.key:
             if rows[name].null_count:
-                rows = _with_reason(rows, rows[name].is_null(), f"{NULL_KEY} {name}. {MOVED_KEY}")
+                rows = _with_reason(rows, rows[name].is_null(), f"{NULL_KEY} {name}")
         for field, is_null in self._required_nulls(scanned, scan, records):
             rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
         return rows
@@ -310,7 +310,7 @@ class Reader:
 
         for field in sorted(missing):
             found = f"the sampled records of {self._spec.topic} have only the fields {', '.join(present[:20])}"
-            advice = "Check the name" if value_format == "debezium" else f"Check the name. {MOVED_KEY}"
+            advice = "Check the name"
             self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
         self._missing_fields |= missing
 

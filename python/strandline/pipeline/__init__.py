@@ -25,7 +25,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline import errors
-from strandline._base.arguments import convert, older_names
+from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
@@ -67,12 +67,9 @@ if TYPE_CHECKING:
     )
 
 
-__all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
-
-LivePipeline = Run
+__all__ = ["Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
 
 
-@older_names(key="key_format", value="value_format")
 def rows(
     topic: TopicName,
     *,
@@ -150,7 +147,6 @@ def rows(
     return Rows(topic, time, millis("before", before), millis("after", after), options, unit, is_record_time)
 
 
-@older_names(value="value_format")
 def table(
     topic: TopicName,
     *,

@@ -10,7 +10,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._sql import query_columns
-from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
@@ -51,7 +50,7 @@ def _required_column(name: str, table: pa.Table, column: str, purpose: str, lack
     if resolved is None and not lacks_fields:
         known = ", ".join(visible(table).column_names)
         problem = f"input {name!r} has no column {column!r} {purpose}"
-        raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
+        raise PipelineError(f"{problem}: its columns are {known}")
     return resolved
 
 

@@ -55,7 +55,7 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
     """Reject inputs whose retention could delete rows of open windows. `until="end"` leaves no window open."""
     for rows in spec.rows.values():
         # This fails if the topic is missing.
-        _ = client.topic(rows.topic).partitions
+        _ = client.topic(rows.topic).num_partitions
         needed_ms = (spec.window or 0) + spec.overlap + spec.lateness + rows.before + rows.after
         if spec.sessions is not None:
             needed_ms += spec.sessions.longest or spec.sessions.gap
@@ -95,7 +95,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
         # The topic may not belong to a pipeline, or this client may not be authorized to read it.
         with suppress(errors.KafkaError, TypeError, ValueError):
             downstream = state_topic.removesuffix(STATE_SUFFIX)
-            read_outputs = outputs & {topic for topic, _ in client.admin().list_offsets(downstream)}
+            read_outputs = outputs & {topic for topic, _ in client.admin().committed_offsets(downstream)}
             state = (last_record(client.topic(state_topic)) if read_outputs else None) or {}
             if "inputs" in state or ("outputs" in state and not is_cleared):
                 message = (

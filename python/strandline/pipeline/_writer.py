@@ -142,7 +142,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
     def has_offsets(self) -> bool:
         """Return whether the pipeline's group has committed offsets."""
         with suppress(errors.KafkaError):
-            return bool(self.client.admin().list_offsets(self.spec.name))
+            return bool(self.client.admin().committed_offsets(self.spec.name))
         return False
 
     def write_micro_batch(

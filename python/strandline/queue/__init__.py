@@ -276,8 +276,6 @@ class Queue(_Base):
         runner = self._new_runner(handler, workers, retries, backoff, reject_on, pause_on, is_async=False)
         return runner.run(dead_letter, self._native.producer, progress, ", ".join(self.topics), "messages")
 
-    run = process
-
     def process_batches(
         self,
         handler: Callable[[list[QueueMessage]], object],
@@ -480,8 +478,6 @@ class AsyncQueue(_Base):
         return await runner.run_later(
             dead_letter, self._native.producer_later, progress, ", ".join(self.topics), "messages"
         )
-
-    run = process
 
     async def process_batches(
         self,

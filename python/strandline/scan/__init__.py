@@ -28,7 +28,7 @@ from strandline.errors import KafkaError
 from strandline.scan import _commits as commits, _ends as ends, _preview as preview, _reading as reading
 from strandline.scan._committed import Committed, committed
 from strandline.scan._conversions import ScanConversions
-from strandline.scan._warnings import _left_out as _left_out, warn_incomplete_ranges
+from strandline.scan._warnings import warn_incomplete_ranges
 
 if TYPE_CHECKING:
     import datetime
@@ -376,7 +376,7 @@ class Scan(ScanConversions):
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
         self._native.check_ranges(offsets)
-        return Scan(ends.pinned(self._native).within(offsets).as_part())
+        return Scan(ends.pinned(self._native).within(offsets).as_part().failing_at_gaps())
 
     def since(self, timestamp: int | datetime.date | str) -> Scan:
         """Restrict the scan to records at or after a given time.

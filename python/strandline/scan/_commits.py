@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, TypeAlias
 
 from strandline._base.progress import reported
 from strandline.errors import InvalidRequestError, OffsetOutOfRangeError
-from strandline.scan._reading import require_all_fields
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,8 +41,6 @@ def tracked_batches(scan: NativeScan, reader: NativeBatches, progress: Progress)
     # Limited and narrowed scans have no group, because they may skip rows.
     has_group = scan.group_id is not None
     for batch in reported(reader, progress, scan.topic):
-        with read_attempt(scan):
-            require_all_fields(scan, reader)
         if has_group:
             reader.mark_yielded()
         yield batch

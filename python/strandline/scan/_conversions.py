@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from strandline._base.arguments import older_names
 from strandline._base.optional import needs
 from strandline._base.progress import Progress
 from strandline._strandline import NativeScan
@@ -306,7 +305,6 @@ class ScanConversions:
 
             return ScanDataset(reading.for_queries(self._native))
 
-    @older_names(where="path")
     def write_parquet(self, path: PathName, *, progress: Progress | None = None, **options: Any) -> int:
         """Write the scan to a Parquet file, one row group (about 65,000 rows or 64 MB) at a time.
 

@@ -21,7 +21,7 @@ def canonical(name: str) -> str:
     """Return the name that a scan reports for a format, resolving aliases."""
     if name in ("avro", "protobuf", "json-schema"):
         return "schema"
-    return "text" if name == "utf8" else name
+    return name
 
 
 def of_fields(scan: Scanning, *, reads_all: bool) -> str | None:

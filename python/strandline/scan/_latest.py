@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 # The scan options that control which records are read, and how. All other options control the columns.
-RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
+RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "read_to_end", "strict", "check_crcs")
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:

@@ -151,16 +151,6 @@ def _placeholder_rows(count: int) -> pyarrow.Table:
     return rows
 
 
-def require_all_fields(scan: NativeScan, reader: NativeBatches) -> None:
-    """Raise if the batches so far omit a field that the inferred schema lacks."""
-    if scan.is_inferred and (fields := reader.left_out):
-        raise ValueError(
-            f"records in {scan.topic} contain fields that are missing from the inferred schema: "
-            f"{', '.join(fields[:10])}; pass a schema that includes them, select fields with columns=, or read "
-            "everything in one call (to_pyarrow, to_polars, to_pandas)"
-        )
-
-
 def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
     """Yield batches for a query. Raise if a value was omitted or replaced by null, which the result would hide."""
     reader = scan.batches(views)
@@ -170,14 +160,13 @@ def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
                 f"a value in topic {scan.topic} does not match the type inferred from other records, and the scan "
                 "is too large to check in advance: pass a schema that covers all values"
             )
-        require_all_fields(scan, reader)
         yield batch
 
 
 def only(scan: NativeScan, names: Collection[str]) -> NativeScan:
     """Return the scan with only the columns in `names`."""
     chosen = [name for name, _ in scan.columns if name in names]
-    # Avoid a redundant `select`, which would suppress the warning about fields that are missing from the schema.
+    # Avoid a redundant `select`, which would suppress the error about fields that are missing from the schema.
     return scan if len(chosen) == len(scan.columns) else scan.select(chosen)
 
 

@@ -16,7 +16,6 @@ from pyspark.sql.datasource import DataSource, DataSourceReader, DataSourceStrea
 from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 
 import strandline as sl
-from strandline._base.arguments import convert
 from strandline.scan import _reading as reading
 from strandline.scan._ends import UncheckedEnds
 
@@ -41,10 +40,6 @@ class _Request:
         self.options = {name.lower().replace(".", "_").removeprefix("kafka_"): value for name, value in options.items()}
         for alias in {"subscribe", "path"} & self.options.keys():
             self.options["topic"] = self.options.pop(alias)
-        for name, alias in (("key_format", "key"), ("value_format", "value"), ("isolation_level", "isolation")):
-            if alias in self.options:
-                spellings = {name: self.options.get(name), alias: self.options.pop(alias)}
-                self.options[name] = str(convert.either(**spellings))
 
         if unknown := [name for name in self.options if name not in _OPTIONS]:
             raise ValueError(

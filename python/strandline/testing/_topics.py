@@ -8,7 +8,6 @@ import operator
 import re
 from typing import TYPE_CHECKING, Any, Literal
 
-from strandline._base.arguments import convert
 from strandline.errors import TopicAlreadyExistsError
 from strandline.testing._health import is_down, is_healthy
 from strandline.testing._report import SHOWN_RECORDS, format_message, last_messages
@@ -314,25 +313,20 @@ class TopicFactory:
         Default number of partitions per topic.
     config : dict, optional
         Kafka topic configs to apply to every topic.
-    partitions : int, optional
-        Alias for `num_partitions`.
     """
 
     def __init__(
         self,
         cluster: Cluster,
         test: str,
-        num_partitions: int | None = None,
+        num_partitions: int = 1,
         config: Mapping[str, Any] | None = None,
-        *,
-        partitions: int | None = None,
     ) -> None:
         """Create topics in this cluster for the test with this name."""
         self.cluster = cluster
         self.made: list[KafkaTopic] = []
         self._base_name = re.sub(r"[^a-zA-Z0-9_-]+", "-", test).strip("-")[:_MAX_BASE_NAME_LENGTH] or "test"
-        count = convert.either(num_partitions=num_partitions, partitions=partitions)
-        self._partitions = 1 if count is None else count
+        self._partitions = num_partitions
         self._config = dict(config or {})
 
     def __call__(
@@ -341,7 +335,6 @@ class TopicFactory:
         *,
         num_partitions: int | None = None,
         config: Mapping[str, Any] | None = None,
-        partitions: int | None = None,
     ) -> KafkaTopic:
         """Create a topic.
 
@@ -353,8 +346,6 @@ class TopicFactory:
             Number of partitions. Defaults to the factory's setting.
         config : dict, optional
             Topic configs that extend or override the factory's configs.
-        partitions : int, optional
-            Alias for `num_partitions`.
 
         Returns
         -------
@@ -362,8 +353,7 @@ class TopicFactory:
             The new topic.
         """
         base = f"{self._base_name}-{suffix}" if suffix else self._base_name
-        count = convert.either(num_partitions=num_partitions, partitions=partitions)
-        count = self._partitions if count is None else count
+        count = self._partitions if num_partitions is None else num_partitions
         config = {**self._config, **(config or {})}
 
         for number in itertools.count(1):

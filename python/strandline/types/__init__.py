@@ -40,15 +40,8 @@ from strandline.types._records import (
 from strandline.types._security import Acl, DelegationToken, Quota, User
 from strandline.types._transactions import TransactionDescription, TransactionListing
 
-# Aliases, which applications import and existing pickles refer to.
-Broker = BrokerInfo
-JobCounts = QueueMessageCounts
-Redriven = RedriveResult
-Worked = ProcessResult
-
 __all__ = [
     "Acl",
-    "Broker",
     "BrokerInfo",
     "BrokerLoad",
     "ClusterDescription",
@@ -60,7 +53,6 @@ __all__ = [
     "GroupDescription",
     "GroupListing",
     "GroupMember",
-    "JobCounts",
     "LogDir",
     "Move",
     "MovePlan",
@@ -73,7 +65,6 @@ __all__ = [
     "Quota",
     "Reassignment",
     "RedriveResult",
-    "Redriven",
     "ReplicaSize",
     "SentPartition",
     "SentTable",
@@ -84,7 +75,6 @@ __all__ = [
     "TransactionDescription",
     "TransactionListing",
     "User",
-    "Worked",
 ]
 
 # Pickles refer to the public module, so they do not depend on which file defines a type.

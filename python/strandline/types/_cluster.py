@@ -25,10 +25,6 @@ class BrokerInfo(NamedTuple):
     port: int
     rack: str | None = None
 
-    def __repr__(self) -> str:
-        """Show the fields under the alias `Broker`, because applications may compare or evaluate the `repr`."""
-        return f"Broker(id={self.id!r}, host={self.host!r}, port={self.port!r}, rack={self.rack!r})"
-
 
 class PartitionDescription(NamedTuple):
     """A partition's leader and replicas.

@@ -4,7 +4,7 @@
 use pyo3::exceptions::{PyRecursionError, PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyBytes, PyDict, PyInt, PyList, PyString, PyTuple, PyType};
+use pyo3::types::{PyBytes, PyDict, PyFloat, PyInt, PyList, PyString, PyTuple, PyType};
 use pyo3::{ffi, intern};
 use strandline_json::write::{self, Options, Style};
 use strandline_json::{MAX_DEPTH, time};
@@ -17,7 +17,8 @@ static UTC: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
 /// Serializes an object as JSON.
 ///
 /// # Errors
-/// `TypeError` if the object has no JSON representation, and `RecursionError` if it contains itself.
+/// `TypeError` if the object has no JSON representation, `ValueError` if it contains an infinite number, and
+/// `RecursionError` if it contains itself.
 pub fn write(value: &Bound<'_, PyAny>, style: Style) -> PyResult<Vec<u8>> {
     let mut writer = Writer { out: Vec::with_capacity(512), options: style.into() };
     writer.value(value, 0).map(|()| writer.out)
@@ -112,6 +113,11 @@ impl Writer {
         if unsafe { self.scalar(value.as_ptr()) } { Ok(()) } else { self.compound(value, depth) }
     }
 
+    #[inline(always)]
+    fn rejects(&self, number: f64) -> bool {
+        number.is_infinite() && !self.options.allow_nan
+    }
+
     /// Appends an exact `str` that is valid Unicode, or returns false.
     ///
     /// SAFETY: the caller must keep the object alive and be attached to the interpreter.
@@ -151,7 +157,11 @@ impl Writer {
                 }
                 write::long(number, &mut self.out);
             } else if ffi::PyFloat_CheckExact(object) != 0 {
-                write::double(ffi::PyFloat_AsDouble(object), self.options, &mut self.out);
+                let number = ffi::PyFloat_AsDouble(object);
+                if self.rejects(number) {
+                    return false;
+                }
+                write::double(number, self.options, &mut self.out);
             } else if object == ffi::Py_None() {
                 self.out.extend_from_slice(b"null");
             } else if object == ffi::Py_True() {
@@ -212,9 +222,11 @@ impl Writer {
     /// Appends any value that `scalar` does not handle. The scalar fast path is inlined into the loops over elements.
     #[inline(never)]
     fn compound(&mut self, value: &Bound<'_, PyAny>, depth: usize) -> PyResult<()> {
-        // An integer reaches this point only if it does not fit in 64 bits.
+        // An integer reaches this point only if it does not fit in 64 bits, and a float only if it is rejected.
         if value.is_exact_instance_of::<PyInt>() {
             self.out.extend_from_slice(value.str()?.to_str()?.as_bytes());
+        } else if value.is_exact_instance_of::<PyFloat>() {
+            return Err(PyValueError::new_err(write::INFINITE));
         } else if depth >= MAX_DEPTH {
             return Err(PyRecursionError::new_err(format!(
                 "an object contains itself, or is more than {MAX_DEPTH} deep"
@@ -287,7 +299,11 @@ impl Writer {
                 "nanoseconds" => time::duration(plain.extract()?, style, &mut self.out),
                 "floats" => {
                     self.sequence(*b"[]", plain.cast::<PyBytes>()?.as_bytes().as_chunks().0.iter(), |writer, bytes| {
-                        write::float(f32::from_le_bytes(*bytes), writer.options, &mut writer.out);
+                        let number = f32::from_le_bytes(*bytes);
+                        if writer.rejects(number.into()) {
+                            return Err(PyValueError::new_err(write::INFINITE));
+                        }
+                        write::float(number, writer.options, &mut writer.out);
                         Ok(())
                     })?
                 }

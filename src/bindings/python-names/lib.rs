@@ -78,21 +78,19 @@ names! {
     closing = "strandline._base.closing": Polled, has_program_returned, has_stopped_early, is_exiting_cleanly,
         is_failing, is_orderly_call, task_end, watch_exit;
     declared = "strandline._sending.declared": reduced, split, undeclared;
-    differences = "strandline.differences": Differences;
     errors = "strandline.errors": BufferExhaustedError, ClosedError, ClusterFailedError, DecodeError, ForkedError,
         JobError, KafkaError, NoOffsetForPartitionError, SchemaRegistryError, TlsError, _BY_CODE;
     exit_hooks = "strandline._base.exit_hooks": run;
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
+    find = "strandline._find": find;
     frames = "strandline._sending.frames": checked, exported;
     gevent = "strandline._base.gevent": hub_scheduler;
     group = "strandline.group": Group;
-    hits = "strandline.hits": _find;
     html = "strandline._base.html": console, message;
     job_admin = "strandline._job_admin": delete_from_command, delete_job, jobs;
     latest = "strandline.scan._latest": latest;
     mapping = "strandline.mapping": AsyncTopicMapping, TopicMapping;
-    metrics = "strandline.metrics": Metrics;
     mirror = "strandline.mirror": Mirror, MirrorError;
     reduction = "strandline._sending.reduction": plain;
     pipeline = "strandline.pipeline": Pipeline;
@@ -100,11 +98,11 @@ names! {
     process = "strandline._workers.process": process, process_later;
     progress = "strandline._base.progress": of_moves;
     queue = "strandline.queue": AsyncQueue, Queue;
-    requests = "strandline.requests": Requests;
+    results = "strandline.results": Differences, Metrics, Requests;
     scan_ends = "strandline.scan._ends": UncheckedEnds;
     schemas = "strandline._schemas": declaration, for_scan;
     plain = "strandline._schemas.plain": for_reader;
-    scan = "strandline.scan": Committed, Scan, _left_out;
+    scan = "strandline.scan": Committed, Scan;
     scan_html = "strandline.scan._html": cluster, topic;
     scan_progress = "strandline.scan._progress": Display, report, report_sampling;
     send_progress = "strandline._sending.progress": SendDisplay, add_note;

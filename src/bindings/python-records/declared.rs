@@ -183,8 +183,8 @@ impl Schemas {
         {
             declared = Encoding { format, ..encoding }.compile(schema, topic)?;
         }
-        if let Some(warning) = declared.ambiguity_warning(CHOOSE_MESSAGE) {
-            source::warn(schema.py(), &[warning])?;
+        if let Some(problem) = declared.ambiguity(CHOOSE_MESSAGE) {
+            return Err(PyValueError::new_err(problem));
         }
         self.cache_schema(topic, encoding, &declared);
         Ok(Some(declared))
@@ -284,18 +284,17 @@ impl Schemas {
             return Err(PyErr::from_value(error));
         };
 
-        if let Some(warning) = latest_schema_warning(&latest, encoding.is_key) {
-            source::warn(py, &[warning])?;
-        }
+        check_latest_schema(&latest, encoding.is_key)?;
         self.cache_schema(topic, encoding, &latest);
         write(&latest)?
     }
 }
 
-/// Returns a warning if a subject's latest schema is a `.proto` file that does not determine the message to write.
-pub(crate) fn latest_schema_warning(latest: &DeclaredSchema, is_key: bool) -> Option<String> {
+/// Raises if a subject's latest schema is a `.proto` file that does not determine the message to write.
+pub(crate) fn check_latest_schema(latest: &DeclaredSchema, is_key: bool) -> PyResult<()> {
     let argument = if is_key { "key_schema" } else { "schema" };
-    latest.ambiguity_warning(&format!("{argument}={CHOOSE_MESSAGE}, or pass its generated class"))
+    let problem = latest.ambiguity(&format!("{argument}={CHOOSE_MESSAGE}, or pass its generated class"));
+    problem.map_or(Ok(()), |problem| Err(PyValueError::new_err(problem)))
 }
 
 /// Serializes an array as JSON, so that it is not sent as raw bytes. Returns `None` for any other value.

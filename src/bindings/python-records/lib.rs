@@ -51,10 +51,5 @@ pub fn add_classes(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_class::<queue::NativeQueueMessages>()?;
     module.add_class::<queue::QueueMessage>()?;
     module.add_class::<transaction::AsyncTransaction>()?;
-    module.add_class::<transaction::Transaction>()?;
-
-    // Aliases, which applications may import.
-    module.add("Job", module.getattr("QueueMessage")?)?;
-    module.add("NativeAsyncJobs", module.getattr("NativeAsyncQueueMessages")?)?;
-    module.add("NativeJobs", module.getattr("NativeQueueMessages")?)
+    module.add_class::<transaction::Transaction>()
 }

@@ -13,7 +13,6 @@ use strandline_client::producer::BulkProducer;
 use strandline_client::producer::bulk::BulkSendReport;
 use strandline_codecs::Error;
 use strandline_codecs::declared::{DeclaredSchema, EncodedValues, TypeCoercion};
-use strandline_common::ids::Timestamp;
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::Call;
@@ -21,7 +20,7 @@ use strandline_python_runtime::signals::SignalException;
 use strandline_python_runtime::{convert, errors, log};
 use strandline_python_scan::arrow_input;
 use strandline_python_scan::arrow_input::InterruptibleIterator;
-use strandline_python_scan::table_spec::{InputBatches, TableSpec, uuid_key_warning};
+use strandline_python_scan::table_spec::{InputBatches, TableSpec};
 use strandline_python_source as source;
 use strandline_registry::SchemaType;
 use strandline_registry::client::RegistryError;
@@ -144,14 +143,13 @@ pub(crate) struct Table {
     /// A source for the topic's existing records, which schema inference may read.
     existing_records: Option<SharedScanSource>,
     pace: Option<ReplayRate>,
-    has_default_key_format: bool,
 }
 
 /// The arguments of `send_table` other than `data`.
 pub(crate) struct Arguments<'a, 'py> {
     pub(crate) topic: String,
     pub(crate) options: ArrowProduceOptions,
-    pub(crate) keep_key: bool,
+    pub(crate) keep: bool,
     pub(crate) key: Encoding<'a, 'py>,
     pub(crate) value: Encoding<'a, 'py>,
     pub(crate) pace: Option<f64>,
@@ -168,8 +166,8 @@ impl Table {
         is_blocking: bool,
     ) -> PyResult<Table> {
         let py = data.py();
-        let Arguments { topic, mut options, keep_key, mut key, value, pace } = arguments;
-        let uses_columns = !options.used().is_empty() || options.keeps_timestamp;
+        let Arguments { topic, mut options, keep, key, value, pace } = arguments;
+        let uses_columns = !options.used().is_empty();
         // A NumPy array becomes a table whose `value` column contains its serialized rows.
         let array_arguments =
             (data, value.format, value.schema.is_some() || uses_columns, options.allow_nan, !is_blocking);
@@ -179,7 +177,6 @@ impl Table {
         }
         let data = array_table.as_ref().unwrap_or(data);
 
-        let has_default_key_format = key.format.is_none() && key.schema.is_none();
         let has_key_schema_format =
             matches!(key.format, Some("json-schema" | "avro" | "protobuf" | "plain-avro" | "plain-protobuf"))
                 || key.schema.is_some();
@@ -190,8 +187,12 @@ impl Table {
             return Err(PyValueError::new_err("allow_nan works only without a schema"));
         }
 
-        let key_format = key.format.take_if(|_| !has_key_schema_format).unwrap_or("binary");
-        let mut spec = TableSpec::new(options, key_format, keep_key, value.format.unwrap_or("json"))?.at_pace(pace)?;
+        // A key schema encodes the column itself, so the column must not become text first.
+        let key_format = if has_key_schema_format { Some("binary") } else { key.format };
+        let key = if has_key_schema_format { key } else { Encoding { format: None, ..key } };
+        // A declared schema decides which columns the value has.
+        let keep = keep && value.schema.is_none();
+        let mut spec = TableSpec::new(options, key_format, keep, value.format.unwrap_or("json"))?.at_pace(pace)?;
 
         let schema = |encoding: Encoding<'_, '_>| {
             let declared = schemas.declared_schema(&inner.source, &topic, encoding)?;
@@ -231,15 +232,7 @@ impl Table {
         let existing_records = admin.map(|client| {
             Arc::new(KafkaFetchSource::new(client.network().clone(), &topic, client.timeout())) as SharedScanSource
         });
-        Ok(Table {
-            inner: inner.clone(),
-            topic,
-            rows,
-            schemas,
-            existing_records,
-            pace: spec.pace,
-            has_default_key_format,
-        })
+        Ok(Table { inner: inner.clone(), topic, rows, schemas, existing_records, pace: spec.pace })
     }
 
     /// Sends the table from the caller's thread. Ctrl-C stops the call, but rows that were already accepted are still
@@ -271,7 +264,7 @@ impl Table {
 
     /// Resolves and registers the key and value schemas (`schemas[0]` and `schemas[1]`), and then sends all rows.
     fn send(self, thread: &Thread<'_>) -> Result<Sent, Stopped> {
-        let Table { inner, topic, rows, mut schemas, existing_records, pace, has_default_key_format } = self;
+        let Table { inner, topic, rows, mut schemas, existing_records, pace } = self;
         let registry =
             || inner.source.registry().ok_or_else(|| ArrowProduceError::Invalid("there is no registry".to_owned()));
 
@@ -311,7 +304,9 @@ impl Table {
                     let latest = thread.wait(DeclaredSchema::latest(registry()?, &topic, is_key, *kind))??;
                     let missing_schema_message =
                         || format!("topic {topic} has no {kind} schema for its keys: pass key_schema=");
-                    Some(Arc::new(latest.ok_or_else(|| ArrowProduceError::Invalid(missing_schema_message()))?))
+                    let latest = latest.ok_or_else(|| ArrowProduceError::Invalid(missing_schema_message()))?;
+                    crate::declared::check_latest_schema(&latest, is_key)?;
+                    Some(Arc::new(latest))
                 }
                 _ => None,
             };
@@ -349,19 +344,10 @@ impl Table {
             return Err(thread.explain(cause, describe_partial_send(&topic.name, sender.counts())));
         }
 
-        let oldest = sender.oldest();
-        let mut warnings = sender.warnings();
-        if let (Schema::OfTopic(_), Some(latest_key_schema)) = (&schemas[0], &declared[0]) {
-            let is_key = true;
-            warnings.extend(crate::declared::latest_schema_warning(latest_key_schema, is_key));
-        }
-        if has_default_key_format {
-            warnings.extend(uuid_key_warning(&columns, &options));
-        }
-
+        let warnings = sender.warnings();
         let report = sender.into_report();
         let summary = report.summary(topic.name.clone());
-        Ok((summary, report, oldest, warnings))
+        Ok((summary, report, warnings))
     }
 }
 
@@ -371,7 +357,7 @@ fn rows_for_schema(
     data: &Bound<'_, PyAny>,
     schema: &Schema,
     spec: &mut TableSpec,
-    key_format: &str,
+    key_format: Option<&str>,
     is_blocking: bool,
 ) -> PyResult<Option<Rows>> {
     let is_list = data.is_instance_of::<PyList>() || data.is_instance_of::<PyTuple>();
@@ -379,8 +365,8 @@ fn rows_for_schema(
         Schema::Declared(declared) => {
             let fields = declared.fields().unwrap_or_default();
             if spec.options.value == KeyOrValueColumnMapping::Rest
-                && key_format != "binary"
-                && spec.options.key.names().iter().any(|column| fields.contains(column))
+                && key_format != Some("binary")
+                && matches!(&spec.options.key, KeyOrValueColumnMapping::Column(column) if fields.contains(column))
             {
                 spec.options.value = KeyOrValueColumnMapping::RestAndKey;
             }
@@ -435,8 +421,8 @@ fn send_rows(
     Ok(raised_warning?)
 }
 
-/// The failure summary, the per-row results, the oldest row timestamp, and the warnings.
-type Sent = (Option<String>, BulkSendReport, Option<Timestamp>, Vec<String>);
+/// The failure summary, the per-row results, and the warnings.
+type Sent = (Option<String>, BulkSendReport, Vec<String>);
 
 /// The reason why sending a table stopped early. It is converted to an exception only where the GIL is held.
 enum Stopped {
@@ -616,9 +602,7 @@ pub(crate) fn _first_misfit(
 }
 
 /// Builds the `SentTable` result. If any row has failed, raises the first cause with the result attached.
-fn report(py: Python<'_>, (summary, report, oldest, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
-    // This call only warns if the timestamps appear to be in the wrong unit.
-    oldest.map(|oldest| convert::millis(py, oldest)).transpose()?;
+fn report(py: Python<'_>, (summary, report, warnings): Sent) -> PyResult<Bound<'_, PyAny>> {
     source::warn(py, &warnings)?;
     report.mark_observed();
     let failure = report.first_cause().zip(summary);

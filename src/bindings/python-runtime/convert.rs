@@ -16,6 +16,7 @@ use strandline_common::ids::{NodeId, Timestamp};
 use strandline_common::units;
 pub use strandline_json::time::SECONDS;
 pub use strandline_json::time::likely_unit;
+use strandline_json::time::not_millis;
 use strandline_json::write::Style;
 
 use crate::errors;
@@ -160,16 +161,12 @@ fn other_bytes(value: &Bound<'_, PyAny>, what: &str, expected: &str) -> PyResult
         )));
     }
     if matches!(value.get_type().name()?.to_str()?, "datetime64" | "timedelta64") {
-        warn(value.py(), c"a numpy time value is sent as 8 bytes without its unit: use str(time) or time.tobytes()")?;
+        // The message is constant, so that Python deduplicates the warning inside a loop.
+        let text = c"a numpy time value is sent as 8 bytes without its unit: use str(time) or time.tobytes()";
+        PyErr::warn(value.py(), &value.py().get_type::<PyUserWarning>(), text, 1)?;
     }
 
     Ok(view.call_method0("tobytes")?.cast_into::<PyBytes>()?.as_bytes().to_vec())
-}
-
-/// Emits a `UserWarning`. The message is constant, so that Python deduplicates the warning inside a loop.
-#[cold]
-fn warn(py: Python<'_>, text: &std::ffi::CStr) -> PyResult<()> {
-    PyErr::warn(py, &py.get_type::<PyUserWarning>(), text, 1)
 }
 
 /// Creates an object that the garbage collector does not track. With a hundred thousand pending deliveries, the
@@ -301,11 +298,11 @@ pub fn timeout(seconds: Option<f64>) -> PyResult<Option<Duration>> {
 /// | `date` | midnight UTC |
 /// | ISO 8601 string | that instant, in UTC if it has no time zone |
 ///
-/// Fractions of a millisecond are truncated. Warns if a number looks like seconds, or if a string of digits looks like
+/// Fractions of a millisecond are truncated. Raises if a number looks like seconds, or if a string of digits looks like
 /// a date.
 pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     if value.is_instance_of::<PyInt>() && !value.is_instance_of::<PyBool>() {
-        return millis(value.py(), value.extract()?);
+        return millis(value.extract()?);
     }
 
     let value = &plain(value)?;
@@ -319,7 +316,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
     };
 
     let moment = if let Ok(text) = value.cast::<PyString>() {
-        match parse_timestamp_text(py, text.to_str()?, type_error)? {
+        match parse_timestamp_text(text.to_str()?, type_error)? {
             Some(timestamp) => return Ok(timestamp),
             // Python accepts additional ISO 8601 forms, such as week dates.
             None => class.call_method1("fromisoformat", (text,)).map_err(|_| type_error())?,
@@ -339,7 +336,7 @@ pub fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<Timestamp> {
         // NumPy represents NaT as the smallest integer.
         return if millis == Timestamp::MIN { Err(type_error()) } else { Ok(millis) };
     } else if !value.is_instance_of::<PyBool>() && value.hasattr("__index__")? {
-        return millis(py, value.extract()?);
+        return millis(value.extract()?);
     } else {
         return Err(type_error());
     };
@@ -374,12 +371,14 @@ fn require_time_zone(moment: &Bound<'_, PyAny>) -> PyResult<()> {
 }
 
 /// Parses a timestamp given as text. Returns `None` for a form that only Python's `fromisoformat` may accept.
-fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyErr) -> PyResult<Option<Timestamp>> {
+fn parse_timestamp_text(text: &str, type_error: impl Fn() -> PyErr) -> PyResult<Option<Timestamp>> {
     if let Ok(number) = text.parse() {
         if text.len() == 8 && (19_000_101..21_000_101).contains(&number) {
-            warn(py, c"an 8-digit timestamp is read as milliseconds and falls in 1970: write dates as '2023-11-14'")?;
+            return Err(PyValueError::new_err(format!(
+                "the timestamp is {text:?}, which as milliseconds falls in 1970: write dates as '2023-11-14'"
+            )));
         }
-        return millis(py, number).map(Some);
+        return millis(number).map(Some);
     }
     if let Some(moment) = datetime::parse(text) {
         return Ok(Some(moment));
@@ -398,22 +397,13 @@ fn parse_timestamp_text(py: Python<'_>, text: &str, type_error: impl Fn() -> PyE
     Ok(None)
 }
 
-/// Returns `number` unchanged, but warns if it looks like a timestamp in a unit other than milliseconds.
+/// Returns `number` unchanged, unless it looks like a timestamp in a unit other than milliseconds.
 #[inline]
-pub fn millis(py: Python<'_>, number: Timestamp) -> PyResult<Timestamp> {
-    match likely_unit(number).map(|unit| unit.per_second) {
-        None | Some(1_000) => {}
-        Some(1) => warn(
-            py,
-            c"a 10-digit timestamp is read as milliseconds and falls in 1970: multiply seconds by 1000, or pass a \
-                 datetime",
-        )?,
-        Some(_) => warn(
-            py,
-            c"a 16- or 19-digit timestamp is read as milliseconds: divide microseconds by 1000, or pass a datetime",
-        )?,
+pub fn millis(number: Timestamp) -> PyResult<Timestamp> {
+    match not_millis(number) {
+        None => Ok(number),
+        Some(problem) => Err(PyValueError::new_err(problem)),
     }
-    Ok(number)
 }
 
 /// Returns a timestamp as a `datetime` in UTC; `None` for -1, which means that there is no timestamp.

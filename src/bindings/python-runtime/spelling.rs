@@ -1,6 +1,4 @@
-//! Parameters with two names: the documented name, and an older alias that applications may still use.
-//!
-//! Both names are in the signature and default to `None`. Functions written in Python use `_Convert.either`.
+//! Parameters that also accept the name that Kafka's clients use, such as `auto_offset_reset` for `start`.
 
 use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
@@ -9,31 +7,11 @@ use pyo3::prelude::*;
 ///
 /// # Errors
 /// A `TypeError` if both were given.
-pub fn one_of<T>(name: &str, value: Option<T>, other: &str, older: Option<T>) -> PyResult<Option<T>> {
-    if value.is_some() && older.is_some() {
+pub fn one_of<T>(name: &str, value: Option<T>, kafka_name: &str, kafka_value: Option<T>) -> PyResult<Option<T>> {
+    if value.is_some() && kafka_value.is_some() {
         return Err(PyTypeError::new_err(format!(
-            "{name} and {other} are aliases for the same argument: pass only {name}"
+            "{name} and {kafka_name} are aliases for the same argument: pass only {name}"
         )));
     }
-    Ok(value.or(older))
-}
-
-/// Unwraps an argument that is required even though the signature gives it a default.
-///
-/// # Errors
-/// A `TypeError` if it was not given.
-pub fn required<T>(name: &str, value: Option<T>) -> PyResult<T> {
-    value.ok_or_else(|| PyTypeError::new_err(format!("the argument {name} is missing")))
-}
-
-/// Returns whichever of two aliased parameters was passed, as in `either!(group_id, group)`. With `required`, omitting
-/// both is an error.
-#[macro_export]
-macro_rules! either {
-    (required $name:ident, $other:ident) => {
-        $crate::either!($name, $other).and_then(|value| $crate::spelling::required(stringify!($name), value))
-    };
-    ($name:ident, $other:ident) => {
-        $crate::spelling::one_of(stringify!($name), $name, stringify!($other), $other)
-    };
+    Ok(value.or(kafka_value))
 }

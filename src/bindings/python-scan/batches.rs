@@ -13,7 +13,6 @@ use pyo3::exceptions::PyRuntimeError;
 use pyo3::prelude::*;
 use pyo3::types::PyCapsule;
 use strandline_common::ids::Offset;
-use strandline_python_names as names;
 use strandline_python_runtime::{ProcessLocal, errors, foreign};
 use strandline_python_source as source;
 use strandline_scan::{DecodeWarnings, LostRange, ScanError, ScanProgress, ScanReader, TopicScan, Widening};
@@ -22,26 +21,6 @@ use crate::arrow_input;
 use crate::capsules::{ARRAY, SCHEMA, STREAM};
 use crate::receipts::Receipt;
 use crate::work::{self, ScanWork};
-
-/// Warns about fields that have no column, if there are any.
-pub fn warn(py: Python<'_>, topic: &str, left_out: &BTreeMap<String, u64>) -> PyResult<()> {
-    if left_out.is_empty() {
-        return Ok(());
-    }
-    let fields: Vec<(&String, &u64)> = left_out.iter().collect();
-    names::scan::_left_out.call(py, (topic, fields)).map(drop)
-}
-
-/// Warns about columns that are read as strings because they had no values during type inference.
-pub(crate) fn warn_of_untyped<'a>(py: Python<'_>, columns: impl IntoIterator<Item = &'a String>) -> PyResult<()> {
-    let message = |name| {
-        format!(
-            "column {name} had no values during type inference, so it is read as text, including any numbers: pass a \
-             schema that declares its type"
-        )
-    };
-    source::warn(py, &columns.into_iter().map(message).collect::<Vec<_>>())
-}
 
 /// Warns about deleted offsets that a reader has skipped.
 pub(crate) fn warn_of_lost(py: Python<'_>, lost: &[LostRange]) -> PyResult<()> {
@@ -55,19 +34,12 @@ fn warn_from_foreign_thread(warn: impl FnOnce(Python<'_>) -> PyResult<()>) -> Re
     warned.unwrap_or(Ok(())).map_err(|error| ArrowError::ExternalError(Box::new(error)))
 }
 
-/// Emits every warning that a reader collected while decoding.
-fn emit_decode_warnings(py: Python<'_>, topic: &str, notices: &DecodeWarnings) -> PyResult<()> {
-    warn(py, topic, &notices.left_out)?;
-    warn_of_untyped(py, &notices.untyped)?;
-    source::warn(py, &notices.all_warnings())
-}
-
 fn exiting() -> ArrowError {
     ArrowError::ExternalError("the interpreter is shutting down".into())
 }
 
-/// A batch reader for consumers that may run outside Python. It warns about skipped offsets as it reads and, after the
-/// last batch, about fields that have no column.
+/// A batch reader for consumers that may run outside Python. Its schema is fixed, so it fails at a field that has no
+/// column. It warns about skipped offsets as it reads, and about values after the last batch.
 pub struct WarningReader {
     topic: String,
     reader: ScanReader,
@@ -88,6 +60,7 @@ impl WarningReader {
             self.receipt.iter().for_each(Receipt::begin);
         }
         let next = self.reader.next_batch()?;
+        self.reader.notices().check_complete(&self.topic)?;
         let lost = self.reader.take_lost();
         if !lost.is_empty() {
             warn_from_foreign_thread(|py| warn_of_lost(py, &lost))?;
@@ -96,7 +69,7 @@ impl WarningReader {
         // Some consumers call `next` again after the end of the stream.
         if next.is_none() && !std::mem::replace(&mut self.has_ended, true) {
             if *self.reader.notices() != DecodeWarnings::default() {
-                warn_from_foreign_thread(|py| emit_decode_warnings(py, &self.topic, self.reader.notices()))?;
+                warn_from_foreign_thread(|py| source::warn(py, &self.reader.notices().all_warnings()))?;
             }
             self.receipt.iter().for_each(|receipt| receipt.finish(&self.reader));
         }
@@ -163,8 +136,8 @@ impl NativeBatches {
     /// Emits the reader's warnings, and records that the application has received all the batches.
     fn end(&self, py: Python<'_>) -> PyResult<()> {
         if !self.is_quiet.load(Ordering::Relaxed) {
-            let notices = self.inner.get()?.reader.lock().notices().clone();
-            emit_decode_warnings(py, &self.topic, &notices)?;
+            let warnings = self.inner.get()?.reader.lock().notices().all_warnings();
+            source::warn(py, &warnings)?;
         }
         self.receipt.iter().try_for_each(|receipt| self.finish(receipt))
     }
@@ -218,7 +191,10 @@ impl NativeBatches {
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<NativeBatch>> {
         let batches = self.inner.get()?;
-        let next = batches.next(py)?;
+        let mut next = batches.next(py)?;
+        if next.is_ok() && !self.is_quiet.load(Ordering::Relaxed) {
+            next = batches.reader.lock().notices().check_complete(&self.topic).and(next);
+        }
         let lost = batches.reader.lock().take_lost();
         warn_of_lost(py, &lost)?;
         match next {
@@ -260,7 +236,7 @@ impl NativeBatches {
         Ok(self.inner.get()?.reader.lock().has_lost_values())
     }
 
-    /// End without warnings, because the caller reads `left_out`.
+    /// Neither warn nor fail at a field without a column, because the caller reads `left_out`.
     fn keep_quiet(&self) {
         self.is_quiet.store(true, Ordering::Relaxed);
     }

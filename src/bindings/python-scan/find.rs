@@ -1,4 +1,4 @@
-//! Full-text search across topics. This is the native part of `find`, whose loop is in `python/strandline/hits.py`.
+//! Full-text search across topics. This is the native part of `find`, whose loop is in `python/strandline/_find.py`.
 
 use std::sync::Arc;
 

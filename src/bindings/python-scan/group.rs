@@ -14,7 +14,7 @@ use strandline_common::ids::{Offset, TopicPartition, Uuid};
 use strandline_network::offsets::{CommittedOffset, LATEST};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::{self as runtime, errors};
-use strandline_python_source::{self as source, ClusterSource};
+use strandline_python_source::ClusterSource;
 use strandline_scan::TopicScan;
 
 const TAG_PREFIX: &str = "strandline-scan";
@@ -78,15 +78,8 @@ impl GroupRun {
         Ok(Some(GroupRun { source, group_id, initial_offsets, tag }))
     }
 
-    /// Commits `positions`. If another run has changed the group's offsets, this warns or, if `is_strict`, fails
-    /// without committing.
-    pub(crate) fn commit(
-        &self,
-        py: Python<'_>,
-        scan: &TopicScan,
-        positions: &BTreeMap<i32, Offset>,
-        is_strict: bool,
-    ) -> PyResult<()> {
+    /// Commits `positions`, unless another run has changed the group's offsets.
+    pub(crate) fn commit(&self, py: Python<'_>, scan: &TopicScan, positions: &BTreeMap<i32, Offset>) -> PyResult<()> {
         let admin = self.source.admin()?;
         let topic = scan.topic();
         let group = &self.group_id;
@@ -113,9 +106,7 @@ impl GroupRun {
                 // commit, so it is overwritten.
                 let is_ahead =
                     log_ends.get(&name).is_some_and(|end| (position + 1..=end.offset).contains(&known.offset));
-                // After a rewind, committing would skip rows that this scan has not read.
-                let was_rewound = has_moved && known.offset < initial.min(range.start);
-                if is_ahead || was_rewound {
+                if is_ahead {
                     commit.offset = known.offset;
                     commit.metadata.clone_from(&known.metadata);
                 }
@@ -123,14 +114,12 @@ impl GroupRun {
             offsets.insert(name, commit);
         }
 
-        let problem = overlap.map(|movement| {
-            format!(
-                "another run has moved group {group} in {movement} since this scan began, so rows may be processed \
-                 twice: let one run finish before the next starts, or give each task its own group"
-            )
-        });
-        if is_strict && let Some(problem) = &problem {
-            return Err(errors::coded(ErrorCode::ILLEGAL_GENERATION, format!("{problem}. Nothing was committed")));
+        if let Some(movement) = overlap {
+            let problem = format!(
+                "another run has moved group {group} in {movement} since this scan began, so rows may have been processed \
+                 twice: let one run finish before the next starts, or give each task its own group. Nothing was committed"
+            );
+            return Err(errors::coded(ErrorCode::ILLEGAL_GENERATION, problem));
         }
         runtime::wait(py, admin.alter_group_offsets(group, &offsets))?.map_err(|error| match error.code() {
             Some(code @ ErrorCode::UNKNOWN_MEMBER_ID) => errors::coded(
@@ -138,8 +127,7 @@ impl GroupRun {
                 format!("group {group} has active members: stop them before committing a scan's offsets"),
             ),
             _ => errors::client(error),
-        })?;
-        source::warn(py, problem.as_slice())
+        })
     }
 }
 

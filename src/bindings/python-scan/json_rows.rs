@@ -12,7 +12,7 @@ use strandline_json::write::{Options, Style};
 use crate::arrow_input;
 use crate::batches::NativeBatch;
 
-/// Return a batch whose only column has each row of a table as a JSON object, spelled as `send_table` spells a value.
+/// Return a batch whose only column has each row of a table as a JSON object. Views use it for keys, so it must not change.
 ///
 /// NaN and infinity are written as Python writes them.
 #[pyfunction]
@@ -24,7 +24,7 @@ pub fn _json_rows(py: Python<'_>, table: &Bound<'_, PyAny>) -> PyResult<NativeBa
 }
 
 fn encode(batches: &[RecordBatch]) -> Result<RecordBatch, String> {
-    let format = Format { options: Options { style: Style::Value, allow_nan: true }, rejects_infinity: false };
+    let format = Format { options: Options { style: Style::Stable, allow_nan: true }, rejects_infinity: false };
     let mut texts = LargeBinaryBuilder::new();
     let mut text = Vec::new();
 

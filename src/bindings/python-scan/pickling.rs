@@ -33,7 +33,7 @@ use crate::store_logs::StoreLocation;
 use crate::{origin, plain, store_logs};
 
 /// The version of the pickled dict's format. Unpickling rejects any other version.
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(
@@ -143,12 +143,11 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let errors: String = item(dict, "errors")?;
     let json: Option<Vec<u8>> = item(dict, "json")?;
     let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
-    let paths: Vec<(usize, Vec<String>)> =
-        dict.get_item("paths")?.map(|paths| paths.extract()).transpose()?.unwrap_or_default();
-    let header_columns: Vec<String> = optional(dict, "header_columns")?.unwrap_or_default();
+    let paths: Vec<(usize, Vec<String>)> = item(dict, "paths")?;
+    let header_columns: Vec<String> = item(dict, "header_columns")?;
     let scan_schema = ScanSchema {
         header_columns: header_columns.iter().filter_map(|source| HeaderColumn::parse(source)).collect(),
-        is_json_list: optional(dict, "is_json_list")?.unwrap_or(false),
+        is_json_list: item(dict, "is_json_list")?,
         paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),
         columns: columns(dict)?,
         key: decoding(dict, "key")?,
@@ -166,8 +165,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let ranges: Vec<(i32, Offset, Offset)> = item(dict, "ranges")?;
     let topic_id: String = item(dict, "topic_id")?;
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
-    // Pickles from earlier versions have no `times` entry.
-    let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
+    let (start, end) = item(dict, "times")?;
     let mut parts = TopicScanSpec {
         times: TimeRange { start, end },
         selection: optional(dict, "selection")?.map(SelectedOffsetsByPartition::new),
@@ -188,7 +186,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
         .map(|changes| if changes { ColumnForm::Debezium } else { ColumnForm::Value });
     let key_type: Option<Vec<u8>> = item(dict, "key_type")?;
     let OpenedTopic { location, source, schemas, cluster } = open(py, dict, &parts)?;
-    let check_crcs = optional::<bool>(dict, "check_crcs")?.unwrap_or(true);
+    let check_crcs: bool = item(dict, "check_crcs")?;
     let source = if check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
 
     let restore_schemas = |name, form| match optional::<UnregisteredSchemas>(dict, name)? {
@@ -202,8 +200,7 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
             Some(KeySchemas { schemas: restore_schemas("key_schema", ColumnForm::Key)?, column_type });
     }
 
-    // Pickles from earlier versions have no `fails_at_gaps` entry.
-    let fails_at_gaps = optional(dict, "fails_at_gaps")?.unwrap_or(dict.contains("strict")?);
+    let fails_at_gaps: bool = item(dict, "fails_at_gaps")?;
     let gap_policy = if fails_at_gaps { GapPolicy::Fail } else { GapPolicy::Skip };
     let scan = TopicScan::from_parts(source, parts).map_err(errors::scan)?.with_gap_policy(gap_policy);
     Ok(RestoredScan { scan, location, is_auto_binary: binary == "auto", cluster })
@@ -300,7 +297,7 @@ fn item<T: for<'a, 'py> FromPyObject<'a, 'py>>(dict: &Bound<'_, PyDict>, name: &
     value.extract().map_err(Into::into)
 }
 
-/// Returns a dict item that may be `None`, or absent from pickles written by earlier versions.
+/// Returns a dict item that may be `None` or absent.
 pub(crate) fn optional<T: for<'a, 'py> FromPyObject<'a, 'py>>(
     dict: &Bound<'_, PyDict>,
     name: &str,

@@ -1,7 +1,7 @@
 //! Checks that a time range, or a range pinned with `end=` or `within`, still selects the same rows.
 //!
-//! Offsets that are missing from the topic are an error for a strict scan, and a warning otherwise. A change that may
-//! have happened before the range was pinned, such as compaction, is always a warning.
+//! Offsets that are missing from the topic are an error. Compaction is a warning, because it may have happened before
+//! the range was pinned.
 
 use std::sync::{Arc, Weak};
 
@@ -22,10 +22,10 @@ use crate::start_check::partitions_within_limit;
 /// The maximum values of common integer types, which applications pass to mean "no end".
 const UNBOUNDED: [Offset; 3] = [i32::MAX as Offset, u32::MAX as Offset, Offset::MAX];
 
-/// Validates a scan's pinned ranges, warning or raising depending on `is_strict`.
+/// Validates a scan's pinned ranges.
 #[derive(Clone)]
 pub(crate) struct RangeCheck {
-    pub(crate) is_strict: bool,
+    is_strict: bool,
     /// The cluster to query for the topic's retention and cleanup policy. Empty if the scan has no cluster.
     cluster: Weak<ClusterSource>,
 }
@@ -76,8 +76,8 @@ impl RangeCheck {
                         Some(end) => wanted.push(PartitionOffsetRange { end: *end, ..*range }),
                         None if range.start == range.end => {}
                         None => problems.push(format!(
-                            "end has no offset for {topic}-{}, so all its records are included: pass partitions={:?} \
-                             to read only the pinned partitions",
+                            "end has no offset for {topic}-{}, which has records: add one, or pass partitions={:?} to \
+                             read only the pinned partitions",
                             range.partition,
                             Vec::from_iter(ends.keys())
                         )),
@@ -87,18 +87,22 @@ impl RangeCheck {
             _ => return Ok(()),
         }
         problems.extend(missing_offsets(py, scan, &wanted)?);
-        self.report(py, &problems)?;
+        // A single offset may be meant as an upper bound, like the end of a slice, so its rows are still right.
+        if matches!(end, ScanBound::Offset(_)) && !self.is_strict {
+            source::warn(py, &problems)?;
+        } else {
+            reject(problems)?;
+        }
 
         let ends_at_zero = |partition: i32| match end {
             ScanBound::Offsets(ends) => ends.get(&partition) == Some(&0),
             end => *end == ScanBound::Offset(0),
         };
-        // A read with fixed end offsets should be reproducible, so warn if its first records were deleted.
+        // A read with fixed end offsets should be reproducible, so its first records must still exist.
         if start.is_none()
             && let Some(range) = scan.ranges().iter().find(|range| range.start > 0 && !ends_at_zero(range.partition))
         {
-            let warning = format!("{}, or pass start=\"earliest\" to read what remains", deleted(topic, range));
-            source::warn(py, &[warning])?;
+            reject([format!("{}: pass start=\"earliest\" to read what remains", deleted(topic, range))])?;
         }
         self.warn_of_compaction(py, scan.clone())
     }
@@ -112,7 +116,7 @@ impl RangeCheck {
     ) -> PyResult<()> {
         let wanted: Vec<_> =
             ranges.iter().map(|&(partition, start, end)| PartitionOffsetRange { partition, start, end }).collect();
-        self.report(py, &missing_offsets(py, scan, &wanted)?)?;
+        reject(missing_offsets(py, scan, &wanted)?)?;
         self.warn_of_compaction(py, scan.within(&wanted))
     }
 
@@ -135,14 +139,7 @@ impl RangeCheck {
             let checking = without_old_expiries(expired, cluster.admin()?, cluster.now());
             expired = runtime::wait(py, checking)?.map_err(errors::scan)?;
         }
-        self.report(py, &expired.iter().map(ToString::to_string).collect::<Vec<_>>())
-    }
-
-    fn report(&self, py: Python<'_>, problems: &[String]) -> PyResult<()> {
-        match problems.first() {
-            Some(problem) if self.is_strict => Err(errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, problem.clone())),
-            _ => source::warn(py, problems),
-        }
+        reject(expired.iter().map(ToString::to_string))
     }
 
     fn warn_of_compaction(&self, py: Python<'_>, scan: TopicScan) -> PyResult<()> {
@@ -161,6 +158,14 @@ impl RangeCheck {
              removed rows: for reproducible reads, copy the rows to a topic without compaction"
         ));
         source::warn(py, warning.as_slice())
+    }
+}
+
+/// Raises the first of the problems, if there is any.
+fn reject(problems: impl IntoIterator<Item = String>) -> PyResult<()> {
+    match problems.into_iter().next() {
+        Some(problem) => Err(errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, problem)),
+        None => Ok(()),
     }
 }
 
@@ -188,7 +193,9 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
         let starts_by = |offset: Offset| scanned.is_some_and(|scanned| scanned.start <= offset);
         match logs.iter().find(|log| log.partition == partition) {
             None => problems.push(format!("topic {topic} has no partition {partition}: {advice}")),
-            Some(log) if start.max(0) < log.start && starts_by(log.start) => problems.push(deleted(topic, log)),
+            Some(log) if start.max(0) < log.start && starts_by(log.start) => {
+                problems.push(format!("{}: start the range at that offset to read what remains", deleted(topic, log)));
+            }
             Some(log) if end > log.end && !UNBOUNDED.contains(&end) => problems.push(format!(
                 "end offset {end} is out of range for {topic}-{partition}, which ends at offset {}: {advice}",
                 log.end
@@ -200,10 +207,10 @@ fn missing_offsets(py: Python<'_>, scan: &TopicScan, wanted: &[PartitionOffsetRa
 }
 
 /// Returns the message for a pinned range whose first records were deleted from `log`.
-pub(crate) fn deleted(topic: &str, log: &PartitionOffsetRange) -> String {
+fn deleted(topic: &str, log: &PartitionOffsetRange) -> String {
     format!(
         "retention or DeleteRecords deleted the records of {topic}-{} before offset {}, so the requested range is \
-         incomplete: set retention.ms to -1 to keep records",
+         incomplete",
         log.partition, log.start
     )
 }

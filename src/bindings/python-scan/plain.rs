@@ -54,8 +54,8 @@ impl<'py> SchemaArgument<'py> {
             names::plain::for_reader.call(py, (format, schema, is_key))?.extract()?;
         let plain = declaration.map(from_tuple).transpose()?;
 
-        if let Some(warning) = plain.as_ref().and_then(|plain| plain.ambiguity_warning(CHOOSE_MESSAGE)) {
-            strandline_python_source::warn(py, &[warning])?;
+        if let Some(problem) = plain.as_ref().and_then(|plain| plain.ambiguity(CHOOSE_MESSAGE)) {
+            return Err(PyValueError::new_err(problem));
         }
         Ok(SchemaArgument { plain, columns })
     }

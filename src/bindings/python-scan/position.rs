@@ -235,8 +235,8 @@ pub(crate) fn resumed(
         bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
     let past_end_warnings = past_end_warnings.map(|bound| {
         format!(
-            "start is offset {} of {}-{}, which ends at {}: all existing records are skipped. If the topic was \
-             recreated, the offsets belong to the old topic: start at 'earliest'",
+            "start is offset {} of {}-{}, which ends at {}. If the topic was recreated, the offsets belong to the old \
+             topic: start at 'earliest', or delete the group's offsets with admin().delete_offsets",
             start(bound.partition),
             scan.topic(),
             bound.partition,

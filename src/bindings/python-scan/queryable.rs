@@ -144,7 +144,7 @@ macro_rules! queryable {
                 limit: Option<&Bound<'py, PyAny>>,
                 progress: Option<&Bound<'py, PyAny>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                strandline_python_names::hits::_find.call(slf.py(), (slf, text, topics, start, end, limit, progress))
+                strandline_python_names::find::find.call(slf.py(), (slf, text, topics, start, end, limit, progress))
             }
         }
     };

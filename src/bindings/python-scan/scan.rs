@@ -407,7 +407,7 @@ impl NativeScan {
     /// Commit these offsets, by partition, for that group.
     fn commit(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         let group = self.group.as_ref().ok_or_else(|| errors::invalid("the scan has no group"))?.get()?;
-        group.commit(py, self.scan.get()?, &offsets, self.range_check.is_strict)
+        group.commit(py, self.scan.get()?, &offsets)
     }
 
     /// Return the ranges that the program has not received; none if it has not tried to read any.
@@ -541,12 +541,12 @@ impl NativeScan {
         Ok(self.with_scan(work::run(py, move || Ok(scan.within(&scan.tail_ranges(rows)?)))?))
     }
 
-    /// Warn, or raise if the scan is strict, unless the topic contains these offsets.
+    /// Raise unless the topic contains these offsets.
     fn check_ranges(&self, py: Python<'_>, ranges: Vec<(i32, Offset, Offset)>) -> PyResult<()> {
         self.range_check.check_within(py, self.readable()?, &ranges)
     }
 
-    /// Warn, or raise if the scan is strict, if records at or after its start time may have been deleted.
+    /// Raise if records at or after its start time may have been deleted.
     fn check_start_time(&self, py: Python<'_>) -> PyResult<()> {
         let scan = self.readable()?;
         let source = scan.source().clone();

@@ -47,7 +47,8 @@ read_to_end : bool, default False
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False
-    Raise instead of warning if requested rows are missing, or if `commit` detects an overlapping run.
+    Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+    past the end of the topic.
 check_crcs : bool, default True
     Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch."#
     };
@@ -66,8 +67,8 @@ macro_rules! scannable {
             /// included. The default columns are `partition`, `offset`, `timestamp`, `key`, `value` and `headers`.
             ///
             /// For JSON values, `to_pyarrow`, `to_pandas`, `to_polars` and `write_parquet` include every field of
-            /// every record. If you read batch by batch, the scan infers its schema from a sample and warns about
-            /// any fields missing from that schema.
+            /// every record. If you read batch by batch, the scan infers its schema from a sample, and raises at a
+            /// field that is missing from that schema.
             ///
             /// Parameters
             /// ----------
@@ -91,7 +92,8 @@ macro_rules! scannable {
             ///     dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
             ///     If a requested field is not in the records sampled for schema inference, all records are
             ///     searched for it. `"header:NAME"` selects the last header with that name as text, and
-            ///     `"header_bytes:NAME"` selects it as bytes.
+            ///     `"header_bytes:NAME"` selects it as bytes. If a field has the name of a default column, select
+            ///     `"value.NAME"` or `"record:NAME"`.
             /// headers : bool, default True
             ///     Include the `headers` column. Disable this for operations that do not support list columns, such
             ///     as CSV export or `drop_duplicates` in pandas.
@@ -154,8 +156,8 @@ macro_rules! scannable {
             ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
             ///     tombstone looks the same as an empty JSON object.
             /// strict : bool, default False
-            ///     Raise instead of warning if requested rows are missing, if `commit` detects an overlapping run, or
-            ///     if a `with` block would commit rows without reading any.
+            ///     Also raise if retention deletes the oldest rows before they are read, or if a single offset is
+            ///     past the end of the topic.
             /// check_crcs : bool, default True
             ///     Verify each record batch's checksum, and raise `CorruptMessageError` on a mismatch.
             ///
@@ -169,6 +171,8 @@ macro_rules! scannable {
             /// ------
             /// UnknownTopicOrPartitionError
             ///     If the topic does not exist.
+            /// OffsetOutOfRangeError
+            ///     If records after the start offset or start time were deleted.
             /// ValueError
             ///     If an argument is invalid.
             ///
@@ -186,8 +190,8 @@ macro_rules! scannable {
                 signature = (
                     start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
                     schema=None, key_schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
-                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, check_crcs=true,
-                    key=None, value=None, isolation=None, _for_job=false, **unknown
+                    isolation_level="read_committed", read_to_end=false, tombstones=None, strict=false, check_crcs=true,
+                    _for_job=false, **unknown
                 ),
                 text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
@@ -212,28 +216,24 @@ macro_rules! scannable {
                 errors: &str,
                 batch_rows: Option<usize>,
                 limit: Option<u64>,
-                isolation_level: Option<&str>,
+                isolation_level: &str,
                 read_to_end: bool,
                 tombstones: Option<String>,
                 strict: bool,
                 check_crcs: bool,
-                key: Option<&Bound<'py, pyo3::types::PyString>>,
-                value: Option<&Bound<'py, pyo3::types::PyString>>,
-                isolation: Option<&str>,
                 _for_job: bool,
                 unknown: Option<&Bound<'py, pyo3::types::PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 $crate::guesses::reject_unknown(stringify!($class), "scan", unknown)?;
 
-                // `key`, `value` and `isolation` are legacy aliases, which are hidden from the text signature.
                 let (origin, name) = self.origin()?;
                 let given = ScanArguments {
                     start,
                     end,
                     partitions,
                     columns,
-                    key: strandline_python_runtime::either!(key_format, key)?,
-                    value: strandline_python_runtime::either!(value_format, value)?,
+                    key: key_format,
+                    value: value_format,
                     schema,
                     key_schema,
                     parse_dates,
@@ -241,7 +241,7 @@ macro_rules! scannable {
                     errors,
                     batch_rows,
                     limit,
-                    isolation: strandline_python_runtime::either!(isolation_level, isolation)?.unwrap_or("read_committed"),
+                    isolation: isolation_level,
                     headers,
                     read_to_end,
                     tombstones,

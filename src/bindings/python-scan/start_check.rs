@@ -6,11 +6,10 @@ use pyo3::prelude::*;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::errors;
-use strandline_python_source as source;
 use strandline_scan::scan::ScanBound;
 use strandline_scan::{PartitionOffsetRange, TopicScan};
 
-use crate::{pins, work};
+use crate::work;
 
 /// The requested bounds of a new scan.
 pub(crate) struct StartCheck<'a> {
@@ -24,50 +23,41 @@ pub(crate) struct StartCheck<'a> {
 }
 
 impl StartCheck<'_> {
-    /// Warns about deleted offsets that the scan would have read, or raises if it is strict. A strict scan also rejects a
-    /// start past the end of the log.
+    /// Raises if offsets that the scan would have read were deleted. A strict scan also rejects a single start offset
+    /// past the end of any partition.
     pub(crate) fn run(&self, py: Python<'_>, scan: &TopicScan) -> PyResult<()> {
         let mut deleted = Vec::new();
         for log in scan.initial_logs() {
             let Some(start) = self.start_offset(log.partition) else { continue };
             if self.is_strict && start > log.end && *self.end == ScanBound::Latest {
-                return Err(self.out_of_range(scan, log, start, &format!("ends at offset {}", log.end)));
+                let problem = format!("ends at offset {}: pass an available offset or 'earliest'", log.end);
+                return Err(out_of_range(scan, log, start, &problem));
             }
-            let end = self.end_offset(log.partition).min(log.start);
-            if start < end {
-                deleted.push((log, start..end));
+            if start < self.end_offset(log.partition).min(log.start) {
+                deleted.push((log, start));
             }
         }
         if !deleted.is_empty() {
             let reached_partitions = partitions_within_limit(py, scan)?;
             deleted.retain(|(log, _)| reached_partitions.contains(&log.partition));
         }
+        let Some(&(first_log, start)) = deleted.first() else { return Ok(()) };
 
-        if self.is_strict
-            && let Some((log, offsets)) = deleted.first()
-        {
-            let bound =
-                format!("starts at offset {}: retention or DeleteRecords deleted the earlier records", log.start);
-            return Err(self.out_of_range(scan, log, offsets.start, &bound));
-        }
-        let reader = self.group_id.map_or_else(|| "this scan".to_owned(), |group| format!("group {group}"));
-        let has_fixed_offsets =
-            matches!((self.start, self.end), (ScanBound::Offset(_), ScanBound::Offset(_) | ScanBound::Offsets(_)));
-        let warnings = deleted.iter().map(|(log, offsets)| {
-            if has_fixed_offsets {
-                pins::deleted(scan.topic(), log)
-            } else {
-                format!(
-                    "retention or DeleteRecords deleted records {} to {} of {}-{} before {reader} read them: the scan \
-                     starts after them; increase retention.ms to keep records longer",
-                    offsets.start,
-                    offsets.end,
-                    scan.topic(),
-                    log.partition
-                )
+        let advice = match self.group_id {
+            Some(group) => {
+                let topic = scan.topic();
+                let entry =
+                    |(log, _): &(&PartitionOffsetRange, _)| format!("({topic:?}, {}): {}", log.partition, log.start);
+                let offsets = deleted.iter().map(entry).collect::<Vec<_>>().join(", ");
+                format!("call admin().alter_offsets({group:?}, {{{offsets}}})")
             }
-        });
-        source::warn(py, &warnings.collect::<Vec<_>>())
+            None => "pass an available offset or 'earliest'".to_owned(),
+        };
+        let problem = format!(
+            "starts at offset {}: retention or DeleteRecords deleted the earlier records. To continue without them, {advice}",
+            first_log.start
+        );
+        Err(out_of_range(scan, first_log, start, &problem))
     }
 
     fn start_offset(&self, partition: i32) -> Option<Offset> {
@@ -94,16 +84,12 @@ impl StartCheck<'_> {
             ScanBound::Latest | ScanBound::Time(_) => Offset::MAX,
         }
     }
+}
 
-    fn out_of_range(&self, scan: &TopicScan, log: &PartitionOffsetRange, start: Offset, bound: &str) -> PyErr {
-        let partition = TopicPartition::new(scan.topic(), log.partition);
-        let advice = match self.group_id {
-            Some(group) => format!("run once without strict=True to move group {group} to an available offset"),
-            None => "pass an available offset or 'earliest'".to_owned(),
-        };
-        let message = format!("start offset {start} is out of range for {partition}, which {bound}; {advice}");
-        errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, message)
-    }
+fn out_of_range(scan: &TopicScan, log: &PartitionOffsetRange, start: Offset, problem: &str) -> PyErr {
+    let partition = TopicPartition::new(scan.topic(), log.partition);
+    let message = format!("start offset {start} is out of range for {partition}, which {problem}");
+    errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, message)
 }
 
 /// Returns the partitions that a scan reads before it reaches its row limit.

@@ -35,8 +35,8 @@ use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use crate::batches::NativeBatch;
 use crate::capsules::SCHEMA;
 use crate::origin::TopicOrigin;
+use crate::scan;
 use crate::scan::{ResolvedScan, ScanArguments};
-use crate::{batches, scan};
 
 /// Timeout for leaving the consumer group when a stream is closed or dropped.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,12 +66,10 @@ struct Inner {
     is_closed_by_user: AtomicBool,
     closing: Notify,
     failure: FailureCheck,
-    /// The fields without a column, and the other decode warnings, that have already been reported.
+    /// The decode warnings that have already been reported.
     reported_warnings: Mutex<BTreeSet<String>>,
     /// The requested columns, if the topic had no fields to infer when the stream started.
     requested_columns: Option<Vec<(String, String)>>,
-    /// The columns that have already been reported as falling back to strings.
-    reported_text_columns: Mutex<BTreeSet<String>>,
 }
 
 impl Inner {
@@ -99,7 +97,6 @@ impl Inner {
             failure: source.failure().clone(),
             reported_warnings: Mutex::default(),
             requested_columns,
-            reported_text_columns: Mutex::default(),
         }
     }
 
@@ -127,7 +124,6 @@ impl Inner {
     fn note_batch(
         &self,
         py: Python<'_>,
-        topic: &str,
         mut tail_reader: OwnedMutexGuard<TopicTailReader>,
         batch: Option<&RecordBatch>,
     ) -> PyResult<()> {
@@ -136,36 +132,28 @@ impl Inner {
         self.is_at_end.store(tail_reader.is_at_end(), Ordering::Release);
 
         let mut warned = self.reported_warnings.lock();
-        let new_fields = tail_reader.notices().left_out.iter().filter(|(field, _)| !warned.contains(*field));
-        let new_fields: BTreeMap<String, u64> = new_fields.map(|(field, count)| (field.clone(), *count)).collect();
-        warned.extend(new_fields.keys().cloned());
         let warnings: Vec<String> =
             tail_reader.notices().all_warnings().into_iter().filter(|warning| warned.insert(warning.clone())).collect();
         drop(warned);
 
-        let untyped = batch.map(|batch| self.check_untyped(&mut tail_reader, batch));
+        if batch.is_some() {
+            self.infer_again_if_untyped(&mut tail_reader);
+        }
         // Warnings run Python code, in which a signal handler may need the stream.
         drop(tail_reader);
-
-        batches::warn(py, topic, &new_fields)?;
-        strandline_python_source::warn(py, &warnings)?;
-        untyped.map_or(Ok(()), |untyped| batches::warn_of_untyped(py, &untyped))
+        strandline_python_source::warn(py, &warnings)
     }
 
-    /// Handles columns whose fields had no values during type inference. If that is true of all requested fields, the
-    /// types are inferred again from the next batch. Otherwise those columns are strings, and this returns the ones
-    /// that received a non-string value for the first time.
-    fn check_untyped(&self, follow: &mut TopicTailReader, batch: &RecordBatch) -> Vec<String> {
+    /// Selects the requested columns again at the next batch if none of them has had a value, because their names may
+    /// turn out to be paths.
+    fn infer_again_if_untyped(&self, follow: &mut TopicTailReader) {
         let scan_schema = follow.scan_schema();
-        let Some(json) = &scan_schema.json else { return Vec::new() };
+        let Some(json) = &scan_schema.json else { return };
         let mut fields =
             scan_schema.columns.iter().filter_map(|(_, column)| json.fields().get(scan_schema.field_of(*column)?));
         if self.requested_columns.is_some() && fields.all(|field| field.data_type().is_null()) {
             follow.infer_from_first_rows(self.requested_columns.clone());
-            return Vec::new();
         }
-        let mut known = self.reported_text_columns.lock();
-        scan_schema.untyped(batch).filter(|name| known.insert((*name).clone())).cloned().collect()
     }
 
     /// Interrupts any pending reads, and prevents new ones.
@@ -278,8 +266,8 @@ pub fn make<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let reads_all_partitions = given.partitions.is_none();
     let group_id = given.group_id;
-    let is_strict = given.strict;
-    let has_default_start = given.start.is_none();
+    let has_end = given.end.is_some();
+    let has_default_start = given.start.is_none() && !has_end;
     let isolation = given.isolation.to_owned();
 
     if !reads_all_partitions && let Some(group) = group_id {
@@ -304,6 +292,12 @@ pub fn make<'py>(
         scan, is_auto_binary, lacks_fields, columns, min_positions, member_offsets, start_group, ..
     } = scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
     let mut parts: TopicScanSpec = scan.parts();
+    if let (Some(group), Some(_)) = (group_id, parts.times.end) {
+        return Err(PyValueError::new_err(format!(
+            "end is a time, so group {group:?} would commit past the later rows between the selected ones: pass offsets \
+             as end, or remove group_id"
+        )));
+    }
     for range in &mut parts.ranges {
         range.start =
             min_positions.get(&range.partition).map_or(range.start, |min_position| range.start.max(*min_position));
@@ -313,21 +307,21 @@ pub fn make<'py>(
         parts.scan_schema.binary = Binary::Large;
     }
 
-    let consumer = new_consumer(py, source, group_id, is_strict, &isolation)?;
+    let consumer = new_consumer(py, source, group_id, &isolation)?;
 
     let scan_schema = parts.scan_schema.clone();
     let mut tail_reader =
         TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, stream_arguments.commit)
             .map_err(errors::scan)?;
 
-    if stream_arguments.stop_at_end {
+    if stream_arguments.stop_at_end || has_end {
         tail_reader.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
-        if has_default_start && member_offsets.is_empty() && scan.initial_logs().iter().any(|log| log.start < log.end) {
-            let warning = format!(
-                "stop_at_end returns no records from topic {topic:?}, because a stream starts at the end by default: \
-                 pass start=\"earliest\" to read the existing records"
-            );
-            runtime::log::now(py, runtime::log::Level::Warning, &warning)?;
+        let skips_all = has_default_start && member_offsets.is_empty();
+        if skips_all && scan.initial_logs().iter().any(|log| log.start < log.end) {
+            return Err(PyValueError::new_err(format!(
+                "stop_at_end would return no records from topic {topic:?}, because a stream starts at the end by \
+                 default: pass start=\"earliest\" to read the existing records, or start=\"latest\" to skip them"
+            )));
         }
         if start_group.is_some() && group_id.is_none() {
             let warning = format!(
@@ -378,15 +372,12 @@ fn new_consumer(
     py: Python<'_>,
     source: &Arc<ClusterSource>,
     group_id: Option<&str>,
-    is_strict: bool,
     isolation: &str,
 ) -> PyResult<Consumer> {
-    // If retention has removed the next records, a group member logs a warning and resets its position. A strict
-    // stream, or one without a group, returns an error.
-    let reset = if group_id.is_some() && !is_strict { "earliest" } else { "none" };
     let overrides = [
         ("enable.auto.commit", "false"),
-        ("auto.offset.reset", reset),
+        // If retention has removed the next records, the stream must fail.
+        ("auto.offset.reset", "none"),
         ("isolation.level", isolation),
         // Following a deleted topic must not create it again.
         ("allow.auto.create.topics", "false"),
@@ -482,7 +473,7 @@ impl NativeStream {
         let Some(result) = result else { return Err(inner.failure.closed_error("stream")) };
         let batch = result.map_err(errors::scan)?;
 
-        inner.note_batch(py, &streams[stream_index].get().topic, reader, batch.as_ref())?;
+        inner.note_batch(py, reader, batch.as_ref())?;
         Ok((stream_index, batch.map(NativeBatch::new)))
     }
 
@@ -543,6 +534,12 @@ impl NativeStream {
             return inner.check_open();
         }
         inner.wait(py, |mut follow| Box::pin(async move { follow.commit().await }))?.map_err(errors::scan)
+    }
+
+    /// Never commit beyond these offsets, until the next call. Other partitions have no limit.
+    fn limit_commits(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
+        self.inner.get()?.lock_reader(py)?.limit_commits(offsets);
+        Ok(())
     }
 
     /// Leave the group and close all connections; a second call does nothing.

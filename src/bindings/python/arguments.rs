@@ -4,9 +4,8 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use pyo3::prelude::*;
-use pyo3::types::PyDict;
 use strandline_common::datetime::parse_micros;
-use strandline_python_runtime::{convert, kinds, spelling};
+use strandline_python_runtime::{convert, kinds};
 
 /// The converters of `python-runtime`. Each takes the name of a parameter and its argument.
 #[pyclass(frozen, module = "strandline._strandline", name = "_Convert")]
@@ -14,15 +13,6 @@ pub(crate) struct Convert;
 
 #[pymethods]
 impl Convert {
-    /// Return the one of two keywords that is not `None`. They are the names of one parameter, the preferred one first.
-    #[staticmethod]
-    #[pyo3(signature = (**names))]
-    fn either<'py>(names: Option<&Bound<'py, PyDict>>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        let names = spelling::required("names", names)?.items();
-        let [(name, value), (other, older)] = names.extract::<[(String, Option<Bound<'py, PyAny>>); 2]>()?;
-        spelling::one_of(&name, value, &other, older)
-    }
-
     /// Return a duration in seconds, which may be negative or infinite.
     #[staticmethod]
     fn seconds(name: &str, value: &Bound<'_, PyAny>) -> PyResult<f64> {

@@ -7,7 +7,7 @@ use strandline_registry::avro::Kind;
 use strandline_registry::framing::{self, SchemaKey};
 use strandline_registry::{ParsedSchema, SchemaType};
 
-use crate::declared::{Declaration, DeclaredSchema, ambiguity_warning, language_of};
+use crate::declared::{Declaration, DeclaredSchema, ambiguity, language_of};
 use crate::decoded::Decoded;
 use crate::{Error, alone, avro};
 
@@ -76,9 +76,9 @@ impl PlainSchema {
         if matches!(*self.parsed, ParsedSchema::Avro(_)) { PLAIN_AVRO } else { PLAIN_PROTOBUF }
     }
 
-    /// See [`DeclaredSchema::ambiguity_warning`].
-    pub fn ambiguity_warning(&self, how_to_choose: &str) -> Option<String> {
-        ambiguity_warning(&self.parsed, &self.declaration, how_to_choose)
+    /// See [`DeclaredSchema::ambiguity`].
+    pub fn ambiguity(&self, how_to_choose: &str) -> Option<String> {
+        ambiguity(&self.parsed, &self.declaration, how_to_choose)
     }
 
     /// Returns the full name of a payload's type, or `None` if the type has no name.

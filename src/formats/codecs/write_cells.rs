@@ -99,7 +99,7 @@ pub(crate) fn is_null(column: &ArrayRef, row: usize) -> bool {
 pub(crate) fn as_text(column: &ArrayRef, row: usize, own: &DataType) -> Result<Option<String>, String> {
     let cell = recast(&column.slice(row, 1), own).map_err(|error| error.to_string())?;
     let field = Field::new("", own.clone(), true).with_metadata([("ARROW:extension:name", UUID)]);
-    let mut format = Format::from(Style::Value);
+    let mut format = Format::from(Style::Stable);
     // Allow non-finite floats, which would otherwise be written as null and lost.
     format.options.allow_nan = own.is_floating();
     let mut json = Vec::new();

@@ -265,21 +265,21 @@ impl Column {
     #[inline(never)]
     fn read_with_conversion(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let value = json.skip()?;
-        if self.convert(value, notes).is_none() {
+        if self.unit_problem(value).is_some() || self.convert(value, notes).is_none() {
             return self.push_mismatch(value, json, notes);
         }
 
         notes.has_loose_values |= is_loose(value, &self.kind);
-        if self.checks_unit
-            && let Some(warning) =
-                number::integer(value).and_then(|epoch_value| mistaken_unit(epoch_value, &self.kind, &self.path))
-        {
-            notes.warnings.insert(warning);
-            self.checks_unit = false;
-        }
-
         self.rows += 1;
         Some(())
+    }
+
+    /// Returns the problem if `value` is a plausible time only in another unit than the column's.
+    fn unit_problem(&self, value: &[u8]) -> Option<String> {
+        if !self.checks_unit {
+            return None;
+        }
+        mistaken_unit(number::integer(value)?, &self.kind, &self.path)
     }
 
     /// Converts a JSON value to the column's type and appends it. Returns `None` if no conversion applies.
@@ -315,6 +315,7 @@ impl Column {
             DataType::Struct(_) | DataType::Map(..) => "an object".to_owned(),
             DataType::FixedSizeList(_, size) => format!("a list of {size} items"),
             kind if kind.is_nested() => "a list".to_owned(),
+            _ if let Some(problem) = self.unit_problem(value) => format!("a plausible time, because {problem}"),
             kind => kind.to_string().to_lowercase(),
         };
 

@@ -165,11 +165,7 @@ fn scalar_cells(extension: Option<&str>, column: &ArrayRef, format: Format) -> O
     use DataType::*;
     let options = format.options;
     let check_finite = move |is_infinite: bool| {
-        if is_infinite && format.rejects_infinity {
-            Err("a number is infinite, which JSON does not support: replace it, or send Avro or Protobuf".to_owned())
-        } else {
-            Ok(())
-        }
+        if is_infinite && format.rejects_infinity { Err(write::INFINITE.to_owned()) } else { Ok(()) }
     };
     let write_float = move |number: f32, out: &mut Vec<u8>| {
         check_finite(number.is_infinite()).map(|()| write::float(number, options, out))

@@ -27,6 +27,22 @@ pub fn likely_unit(number: i64) -> Option<EpochUnit> {
     units.find(|unit| SECONDS.contains(&(number / unit.per_second)))
 }
 
+/// Returns an error message if a record timestamp is a plausible time only in a unit other than milliseconds.
+#[inline]
+pub fn not_millis(number: i64) -> Option<String> {
+    let unit = likely_unit(number).filter(|unit| unit.per_second != 1_000)?;
+    let conversion = if unit.per_second == 1 {
+        "multiply it by 1000".to_owned()
+    } else {
+        format!("divide it by {}", unit.per_second / 1_000)
+    };
+    Some(format!(
+        "the timestamp {number} looks like {} since 1970, but a number must be in milliseconds: {conversion}, or \
+         convert it to a datetime",
+        unit.name
+    ))
+}
+
 /// Appends the date that is `days` after the Unix epoch. Returns `None` if it is out of range.
 pub fn date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     out.push(b'"');
@@ -41,7 +57,10 @@ pub fn moment((seconds, nanos): (i64, u32), is_utc: bool, style: Style, out: &mu
     put_date(seconds.div_euclid(DAY), out)?;
     out.push(b'T');
     put_time(seconds.rem_euclid(DAY), nanos, style, out);
-    out.extend_from_slice(if is_utc { b"Z\"" } else { b"\"" });
+    if is_utc {
+        put_utc(style, out);
+    }
+    out.push(b'"');
     Some(())
 }
 
@@ -54,8 +73,10 @@ pub fn time_of_day((seconds, nanos): (i64, u32), style: Style, out: &mut Vec<u8>
     })
 }
 
-/// Appends an ISO 8601 date or time, reformatting its fractional seconds to match [`moment`].
+/// Appends an ISO 8601 date or time, reformatting its fractional seconds and its `Z` to match [`moment`].
 pub fn restyled(text: &str, style: Style, out: &mut Vec<u8>) {
+    let without_utc = text.strip_suffix('Z');
+    let text = without_utc.unwrap_or(text);
     let (start, rest) = text.split_once('.').unwrap_or((text, ""));
     let (digits, zone) = rest.split_at(rest.bytes().take_while(u8::is_ascii_digit).count());
     out.push(b'"');
@@ -63,6 +84,9 @@ pub fn restyled(text: &str, style: Style, out: &mut Vec<u8>) {
     let nanos = digits.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'));
     put_fraction(nanos, style, out);
     out.extend_from_slice(zone.as_bytes());
+    if without_utc.is_some() {
+        put_utc(style, out);
+    }
     out.push(b'"');
 }
 
@@ -116,6 +140,10 @@ fn put_time(seconds: i64, nanos: u32, style: Style, out: &mut Vec<u8>) {
     put_fraction(nanos, style, out);
 }
 
+fn put_utc(style: Style, out: &mut Vec<u8>) {
+    out.extend_from_slice(if style == Style::Value { b"+00:00" } else { b"Z" });
+}
+
 /// Appends fractional seconds with three, six or nine digits, as needed.
 fn put_fraction(nanos: u32, style: Style, out: &mut Vec<u8>) {
     if nanos > 0 {
@@ -144,6 +172,20 @@ mod tests {
     use super::*;
 
     proptest! {
+        #[test]
+        fn timestamps_in_values_sort_as_text(
+            times in prop::array::uniform2((0..3i64, 0..4u32, 0..10u32)),
+            is_utc: bool,
+        ) {
+            let [first, second] = times.map(|(seconds, digit, unit)| (seconds, digit * 10u32.pow(unit) % 1_000_000_000));
+            let text = |time| {
+                let mut out = Vec::new();
+                moment(time, is_utc, Style::Value, &mut out).unwrap();
+                out
+            };
+            prop_assert_eq!(text(first).cmp(&text(second)), first.cmp(&second));
+        }
+
         #[test]
         fn timestamps_and_durations_match_chrono(
             seconds in prop_oneof![

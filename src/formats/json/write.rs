@@ -5,15 +5,19 @@ use crate::search::needs_escape;
 /// Selects the formatting of values that have more than one JSON representation. A key's bytes determine its partition,
 /// so the styles used for keys must never change.
 ///
-/// | | [`Style::Value`] | [`Style::Python`] | [`Style::Arrow`] |
-/// |---|---|---|---|
-/// | large and small floats | `1e+16`, `1e-07` | the same | `1.0e10`, `1.0e-7` |
-/// | half a second | `.500` | `.500000` | `.500` |
-/// | zero duration | `PT0S` | the same | `P0D` |
+/// | | [`Style::Value`] | [`Style::Stable`] | [`Style::Python`] | [`Style::Arrow`] |
+/// |---|---|---|---|---|
+/// | large and small floats | `1e+16`, `1e-07` | the same | the same | `1.0e10`, `1.0e-7` |
+/// | half a second | `.500` | the same | `.500000` | `.500` |
+/// | UTC | `+00:00` | `Z` | `Z` | `Z` |
+/// | zero duration | `PT0S` | the same | the same | `P0D` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
-    /// Record values.
+    /// Record values. Times are equal and ordered as text exactly as they are as times, whatever their unit, because
+    /// `+` sorts before the digits of a longer fraction.
     Value,
+    /// Text that may become a key: the rows of views, and cells that are written with a declared schema.
+    Stable,
     /// Keys encoded from Python objects.
     Python,
     /// Keys encoded from Arrow columns, and command output.
@@ -25,7 +29,8 @@ pub enum Style {
 pub struct Options {
     /// The formatting style.
     pub style: Style,
-    /// Whether to write non-finite numbers as `NaN` and `Infinity`, like Python's `json` module, instead of as null.
+    /// Whether to write non-finite numbers as `NaN` and `Infinity`, like Python's `json` module. Otherwise, NaN is null,
+    /// and infinity is a number that is too large for a double.
     pub allow_nan: bool,
 }
 
@@ -34,6 +39,10 @@ impl From<Style> for Options {
         Options { style, allow_nan: false }
     }
 }
+
+/// The error message of a writer that rejects infinite numbers.
+pub const INFINITE: &str =
+    "a number is infinite, which JSON does not support: replace it with null, or send Avro or Protobuf";
 
 /// Appends an integer of up to 64 bits.
 #[inline(always)]
@@ -51,8 +60,10 @@ pub fn integer(number: i128, out: &mut Vec<u8>) {
 /// Appends a double with the fewest digits that round-trip.
 pub fn double(number: f64, options: Options, out: &mut Vec<u8>) {
     if !number.is_finite() {
-        let word = if number.is_nan() { "NaN" } else { ["Infinity", "-Infinity"][usize::from(number < 0.0)] };
-        return out.extend_from_slice(if options.allow_nan { word.as_bytes() } else { b"null" });
+        let [nan, positive, negative] =
+            if options.allow_nan { ["NaN", "Infinity", "-Infinity"] } else { ["null", "1e999", "-1e999"] };
+        let infinity = if number < 0.0 { negative } else { positive };
+        return out.extend_from_slice(if number.is_nan() { nan } else { infinity }.as_bytes());
     }
     if options.style == Style::Arrow {
         return out.extend_from_slice(lexical_core::write(number, &mut [0; lexical_core::BUFFER_SIZE]));

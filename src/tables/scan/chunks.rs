@@ -162,7 +162,8 @@ impl ChunkReader {
         let offsets = open.next_offset..log_start.min(open.range.end);
         let selected = self.selection.as_ref().map(|selection| selection.within(open.range.partition, &offsets).len());
         let loses_rows = selected != Some(0);
-        if offsets.is_empty() || (loses_rows && self.gap_policy == GapPolicy::Fail) {
+        let may_lose_rows = self.gap_policy == GapPolicy::Skip && open.next_offset == open.range.start;
+        if offsets.is_empty() || (loses_rows && !may_lose_rows) {
             return false;
         }
 

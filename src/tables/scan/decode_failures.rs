@@ -8,9 +8,12 @@ use arrow_array::{ArrayRef, StructArray};
 use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
+use super::ScanError;
 use super::schema::error_fields;
 use strandline_columns::model::ModelFindings;
 use strandline_columns::{BadValue, count};
+
+const MAX_LISTED_FIELDS: usize = 10;
 
 /// The warnings that a reader has accumulated while decoding values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -34,6 +37,32 @@ impl DecodeWarnings {
         self.untyped.extend(other.untyped);
         self.warnings.extend(other.warnings);
         self.of_model.add(other.of_model);
+    }
+
+    /// Checks that the columns of `topic` held every field of the records, with its type.
+    ///
+    /// # Errors
+    /// [`ScanError::Invalid`], which names the fields.
+    pub fn check_complete(&self, topic: &str) -> Result<(), ScanError> {
+        self.check_no_field_is_omitted(topic)?;
+        let Some(column) = self.untyped.first() else { return Ok(()) };
+        Err(ScanError::Invalid(format!(
+            "column {column} of topic {topic} had no values in the sampled records, so its type is unknown: pass a \
+             schema that declares it, or read everything in one call (to_pyarrow, to_polars, to_pandas)"
+        )))
+    }
+
+    pub(super) fn check_no_field_is_omitted(&self, topic: &str) -> Result<(), ScanError> {
+        if self.left_out.is_empty() {
+            return Ok(());
+        }
+        let fields: Vec<&str> = self.left_out.keys().take(MAX_LISTED_FIELDS).map(String::as_str).collect();
+        Err(ScanError::Invalid(format!(
+            "records in {topic} contain fields that are missing from the inferred schema: {}; pass a schema that \
+             includes them, select other fields with columns=, or read everything in one call (to_pyarrow, to_polars, \
+             to_pandas)",
+            fields.join(", ")
+        )))
     }
 
     /// Returns the value warnings and the model warnings collected so far.

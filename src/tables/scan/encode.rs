@@ -18,6 +18,7 @@ use arrow_select::take::take;
 use strandline_client::ClientError;
 use strandline_client::producer::ProducerRecord;
 use strandline_common::datetime::parse_nanos;
+use strandline_json::time::not_millis;
 use strandline_record::Header;
 use strandline_registry::framing::{KEY_HEADER, VALUE_HEADER};
 
@@ -428,8 +429,14 @@ fn to_unix_millis(column: &ArrayRef, plan: &ArrowProducePlan) -> Result<Int64Arr
     };
 
     let numbers = recast(&flat, &DataType::Int64)?;
-    let divisor = per_second / 1_000;
     let numbers = numbers.as_primitive::<Int64Type>();
+    if flat.data_type().is_integer()
+        && let Some(problem) = numbers.iter().flatten().find_map(not_millis)
+    {
+        return Err(ArrowError::ParseError(problem));
+    }
+
+    let divisor = per_second / 1_000;
     match (divisor, &plan.only_timestamp) {
         // The unit is already milliseconds.
         (1, _) => return Ok(numbers.clone()),

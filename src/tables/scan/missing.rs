@@ -26,7 +26,8 @@ pub enum GapPolicy {
     /// Fail with [`ScanError::Gone`].
     #[default]
     Fail,
-    /// Continue after the gap. The caller must report [`ScanReader::take_lost`](crate::ScanReader::take_lost).
+    /// Start a partition at its oldest retained record, but fail at a gap between rows. The caller must report
+    /// [`ScanReader::take_lost`](crate::ScanReader::take_lost).
     Skip,
 }
 
@@ -101,8 +102,7 @@ impl fmt::Display for ExpiredTimeRange {
         write!(
             f,
             "retention or DeleteRecords deleted records 0 to {} of {}, and no record from before the start time \
-             remains, so rows of the time range may be missing: start at 'earliest' to read what remains, and \
-             increase retention.ms to keep records longer",
+             remains, so rows of the time range may be missing: start at 'earliest' to read what remains",
             self.log.start, self.partition
         )
     }

@@ -1,7 +1,6 @@
 //! Encodes rows as JSON objects, prefixed with a schema ID if they use a JSON Schema.
 //!
-//! Nulls are written explicitly (`"a":null`), and non-finite numbers become null by default. With a schema, an infinite
-//! number is an error.
+//! Nulls are written explicitly (`"a":null`), and NaN becomes null by default. An infinite number is an error.
 
 use std::sync::{Arc, OnceLock};
 
@@ -55,14 +54,14 @@ impl JsonEncodingPlan {
         let warning =
             columns.iter().find_map(|(_, field)| annotations::warning(field)).map(OnceLock::from).unwrap_or_default();
         let (columns, fields) = columns.iter().map(|(index, field)| (*index, Arc::new((*field).clone()))).unzip();
-        Ok(JsonEncodingPlan { columns, fields, format: style.into(), framing: None, warning })
+        let format = Format { options: style.into(), rejects_infinity: true };
+        Ok(JsonEncodingPlan { columns, fields, format, framing: None, warning })
     }
 
-    /// Makes the plan prefix each value with a schema ID and reject infinite numbers.
+    /// Makes the plan prefix each value with a schema ID.
     pub(super) fn with_schema(self, framing: Framing) -> JsonEncodingPlan {
         let warning = framing.warning.clone().map(OnceLock::from).unwrap_or_default();
-        let format = Format { rejects_infinity: true, ..self.format };
-        JsonEncodingPlan { format, framing: Some(framing), warning, ..self }
+        JsonEncodingPlan { framing: Some(framing), warning, ..self }
     }
 }
 

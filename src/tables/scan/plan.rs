@@ -81,7 +81,7 @@ pub struct ArrowProduceOptions {
     pub headers: Option<String>,
     /// A boolean column that marks the rows to send as tombstones.
     pub tombstones: Option<String>,
-    /// Whether schemaless JSON encodes non-finite numbers as `NaN` and `Infinity` instead of null.
+    /// Whether schemaless JSON encodes non-finite numbers as `NaN` and `Infinity`.
     pub allow_nan: bool,
 }
 
@@ -246,6 +246,7 @@ impl ArrowProducePlan {
             && let KeyOrValueEncodingPlan::Object(object) = &mut value
         {
             object.format.options.allow_nan = true;
+            object.format.rejects_infinity = false;
         }
 
         let timestamp = timestamp.transpose()?;

@@ -3,6 +3,7 @@
 use arrow_schema::{DataType, Fields, Schema};
 use strandline_columns::types::item_of;
 
+use super::ScanError;
 use super::headers::HeaderColumn;
 use super::paths::FieldPath;
 use super::schema::ScanColumn;
@@ -35,7 +36,36 @@ pub(super) fn with_field_value(mut columns: Vec<(String, String)>) -> Vec<(Strin
 
 /// Returns whether `source` selects a part of the record, and not a field of its value.
 pub(super) fn is_record_column(source: &str) -> bool {
-    ScanColumn::ALL.iter().any(|column| column.name() == source) || HeaderColumn::parse(source).is_some()
+    record_column(source).is_some() || HeaderColumn::parse(source).is_some()
+}
+
+/// Returns the column that `source` selects, such as `timestamp` or `record:timestamp`.
+pub(super) fn record_column(source: &str) -> Option<ScanColumn> {
+    let name = source.strip_prefix("record:").unwrap_or(source);
+    ScanColumn::ALL.into_iter().find(|column| column.name() == name)
+}
+
+/// Checks that no selected name is both a record column and one of the value's `fields`. A selection that also contains
+/// the field, as `value.NAME` or as a part of `value`, is not ambiguous.
+///
+/// # Errors
+/// [`ScanError::Invalid`], with a spelling for each meaning.
+pub fn check_unambiguous(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> Result<(), ScanError> {
+    let (Some(fields), Some(columns)) = (fields, columns) else { return Ok(()) };
+    let is_selected = |source: &str| columns.iter().any(|(_, selected)| selected == source);
+    if is_selected("value") {
+        return Ok(());
+    }
+
+    for name in ScanColumn::ALL.map(ScanColumn::name) {
+        if is_selected(name) && fields.column_with_name(name).is_some() && !is_selected(&format!("value.{name}")) {
+            return Err(ScanError::Invalid(format!(
+                "column {name:?} is ambiguous, because the records also have a field with that name: select \
+                 \"value.{name}\" for the field, or \"record:{name}\" for the record's own {name}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Returns a warning for each declared field that is missing from the records, provided that the records also contain

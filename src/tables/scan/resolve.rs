@@ -8,7 +8,7 @@ use strandline_columns::lists;
 
 use super::ScanError;
 use super::formats::{DetectedParts, DetectedPayloadFormat, SchemaLookup};
-use super::projection::{misspelled, selects_unknown_column, with_field_value};
+use super::projection::{check_unambiguous, misspelled, selects_unknown_column, with_field_value};
 use super::read_format::ReadFormat;
 use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
 use super::schema::{KeySchemas, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
@@ -96,6 +96,7 @@ impl ColumnRequest {
 
         let has_value_field = fields.as_ref().is_some_and(|fields| fields.column_with_name("value").is_some());
         let columns = if has_value_field || awaits_fields { field_columns } else { self.columns };
+        check_unambiguous(fields.as_ref(), columns.as_deref())?;
 
         scan_schema.json = fields.map(Arc::new);
         scan_schema.schemas = self.value.schemas;

@@ -21,17 +21,12 @@ use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use super::ScanError;
 use super::headers::HeaderColumn;
 use super::paths::FieldPath;
-use super::projection::is_record_column;
+use super::projection::{is_record_column, record_column};
 use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::json_schema::{annotations, settles};
 use strandline_columns::types::laid_out;
 pub use strandline_columns::{Binary, DateFields, SchemaOrigin};
 use strandline_columns::{Inference, settled};
-
-/// A hint that explains why a sent column may be missing from the value. Duplicated in
-/// `python/strandline/_sql/hints.py`.
-pub const MOVED_COLUMNS: &str = "If the column was passed to send_table() as key= or timestamp=, read the key or \
-                                 timestamp column: send_table() omits it from the value unless keep=True";
 
 /// The part of a record that a scan column contains.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -138,8 +133,6 @@ impl PrimitiveSerdeFormat {
     /// # Errors
     /// [`ScanError::Invalid`], with the valid names.
     pub fn parse(what: &str, name: &str) -> Result<PrimitiveSerdeFormat, ScanError> {
-        // Arrow's name for text is accepted too.
-        let name = if name == "utf8" { "text" } else { name };
         PrimitiveSerdeFormat::ALL.into_iter().find(|decoding| decoding.name() == name).ok_or_else(|| {
             let names: Vec<_> = PrimitiveSerdeFormat::ALL.iter().map(|decoding| decoding.name()).collect();
             ScanError::Invalid(format!("{what} is {name:?}: it must be one of {}", names.join(", ")))
@@ -307,11 +300,7 @@ impl ScanSchema {
         let find = |source: &str| {
             let field = |name: &str| by_name.get(name).copied().map(ScanColumn::Field);
             let prefixed_field = || source.strip_prefix("value.").and_then(field);
-            ScanColumn::ALL
-                .into_iter()
-                .find(|column| column.name() == source)
-                .or_else(|| field(source))
-                .or_else(prefixed_field)
+            record_column(source).or_else(|| field(source)).or_else(prefixed_field)
         };
 
         let mut columns = Vec::new();
@@ -389,7 +378,7 @@ impl ScanSchema {
     pub fn missing_column_advice(&self) -> &'static str {
         match self.json {
             Some(_) if self.is_json_list => "Select value, and expand its list of objects with explode or unnest",
-            Some(_) => MOVED_COLUMNS,
+            Some(_) => "Check the name",
             None => "To select fields, decode the values: scan with value_format=\"json\" or \"schema\"",
         }
     }

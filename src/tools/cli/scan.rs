@@ -23,6 +23,7 @@ use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
 use strandline_scan::formats::{DetectedParts, SchemaLookup};
+use strandline_scan::projection::check_unambiguous;
 use strandline_scan::projection::selects_field;
 use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
@@ -76,12 +77,12 @@ pub(super) struct ScanTopic {
     columns: Option<Vec<String>>,
     /// How to decode keys: binary, text, int16, int32, int64, float32, float64, json, connect, schema, plain-avro,
     /// plain-protobuf, or auto (tries schema, json, text, then binary) [default: auto for table output, otherwise binary]
-    #[arg(long, alias = "key", value_name = "KIND")]
+    #[arg(long, value_name = "KIND")]
     key_format: Option<String>,
     /// How to decode values: any key format, json-list for JSON lines or arrays, or debezium for change data capture
     /// events. Structured formats produce one column per field. avro and protobuf use the registry, unless you pass
     /// --schema
-    #[arg(long, alias = "value", value_name = "KIND")]
+    #[arg(long, value_name = "KIND")]
     value_format: Option<String>,
     #[command(flatten)]
     schema_files: PlainSchemaFiles,
@@ -95,7 +96,7 @@ pub(super) struct ScanTopic {
     #[arg(long, value_parser = DecodeErrorPolicy::parse, value_name = "WHAT", default_value = "raise")]
     errors: DecodeErrorPolicy,
     /// Transaction isolation level. read_uncommitted includes records from open and aborted transactions
-    #[arg(long, alias = "isolation", value_enum, value_name = "LEVEL", default_value = "read_committed")]
+    #[arg(long, value_enum, value_name = "LEVEL", default_value = "read_committed")]
     isolation_level: Isolation,
     /// Maximum number of rows [default: 100 for table output, otherwise unlimited]
     #[arg(long, value_name = "N")]
@@ -326,12 +327,20 @@ impl ScanTopic {
         let scan_schema = options.scan_schema.clone();
         let start = options.start.clone();
         let end = options.end.clone();
-        let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
+        let scan = TopicScan::searching(source, options, self.read_to_end)?;
+        let scan = if start == ScanBound::Earliest { scan.with_gap_policy(GapPolicy::Skip) } else { scan };
 
-        for expired in filter_expiries(scan.expired_time_ranges(scan.initial_logs())?)? {
-            eprintln!("strandline: {expired}");
+        if let Some(expired) = filter_expiries(scan.expired_time_ranges(scan.initial_logs())?)?.first() {
+            return Err(Failure::Message(expired.to_string()));
         }
-        Self::warn_of_missing_rows(&scan, &start, &end);
+        let log_start = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
+        if matches!(start, ScanBound::Offset(offset) if offset < log_start) && start != end {
+            return Err(Failure::Message(format!(
+                "retention or DeleteRecords deleted records before offset {log_start}: pass --start earliest to read \
+                 what remains"
+            )));
+        }
+        Self::warn_of_missing_rows(&scan, &end);
 
         // Read one extra row to detect whether the output is truncated.
         let max_rows = (self.format == Format::Table && self.limit.is_none()).then_some(TABLE_ROWS);
@@ -374,6 +383,7 @@ impl ScanTopic {
             }
         }
 
+        check_unambiguous(scan_schema.json.as_deref(), columns.as_deref())?;
         let scan = scan.with_shape(scan_schema.choose(columns.as_deref())?)?;
         let mut reader = scan.reader();
         let next_batch = || {
@@ -386,13 +396,8 @@ impl ScanTopic {
         print(self.format, &scan.schema(), max_rows, std::iter::from_fn(next_batch))
     }
 
-    /// Prints a warning for each reason that `scan` may not return every row from `start` to `end`.
-    fn warn_of_missing_rows(scan: &TopicScan, start: &ScanBound, end: &ScanBound) {
-        let log_start = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);
-        if matches!(*start, ScanBound::Offset(offset) if offset < log_start) && start != end {
-            eprintln!("strandline: rows are missing: records before offset {log_start} were deleted");
-        }
-
+    /// Prints a warning for each reason that `scan` may not return every row before `end`.
+    fn warn_of_missing_rows(scan: &TopicScan, end: &ScanBound) {
         if let ScanBound::Offset(end) = *end {
             let log_end = scan.ranges().iter().map(|range| range.end).max().unwrap_or(0);
             if log_end < end {

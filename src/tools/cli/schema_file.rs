@@ -41,8 +41,8 @@ impl SchemaFile {
         let declared = declaration.and_then(|declaration| DeclaredSchema::new(declaration).map_err(|error| error.0));
         let declared = declared.map_err(|problem| format!("{}: {problem}", path.display()))?;
 
-        if let Some(warning) = declared.ambiguity_warning("--message NAME") {
-            eprintln!("strandline: {}: {warning}", path.display());
+        if let Some(problem) = declared.ambiguity("--message NAME") {
+            return Err(Failure::Message(format!("{}: {problem}", path.display())));
         }
         Ok(Some(Arc::new(declared)))
     }
@@ -130,8 +130,8 @@ fn read_plain(
     let schema = declaration.and_then(|declaration| PlainSchema::new(declaration).map_err(|error| error.to_string()));
     let schema = schema.map_err(|problem| format!("{}: {problem}", path.display()))?;
 
-    if let Some(warning) = schema.ambiguity_warning(&format!("{message_option} NAME")) {
-        eprintln!("strandline: {}: {warning}", path.display());
+    if let Some(problem) = schema.ambiguity(&format!("{message_option} NAME")) {
+        return Err(Failure::Message(format!("{}: {problem}", path.display())));
     }
     Ok(Some(schema))
 }

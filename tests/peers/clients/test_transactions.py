@@ -136,5 +136,5 @@ def test_our_own_producer(bootstrap: str) -> Transcript:
             (described,) = admin.describe_transactions(["txn-own"])
             found["open"] = [described.state, described.timeout, described.partitions == [(topic, 0)]]
     found["values"] = values_by_isolation(bootstrap, topic, "txn-own")
-    found["scanned"] = client.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist()
+    found["scanned"] = client.topic(topic).scan(value_format="text").to_pyarrow()["value"].to_pylist()
     return found

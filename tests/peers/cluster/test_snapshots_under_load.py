@@ -60,7 +60,7 @@ def killed_during(broker: sl.Broker, after: float) -> Iterator[None]:
 
 def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
     """Verify a copy, given the records acknowledged before it began and the number sent by the time it finished."""
-    rows = copy.topic(LOAD).scan(value_format="utf8", columns=["partition", "offset", "value"]).to_pyarrow().to_pylist()
+    rows = copy.topic(LOAD).scan(value_format="text", columns=["partition", "offset", "value"]).to_pyarrow().to_pylist()
     found = {(row["partition"], int(row["value"].split()[0])): row["offset"] for row in rows}
     assert len(found) == len(rows), "a record is there twice"
     assert max((number for _, number in found), default=0) < sent
@@ -71,7 +71,7 @@ def check(copy: sl.Cluster, before: Acknowledged, sent: int) -> None:
             assert known is not None, f"record {number} of partition {partition} is missing"
             assert offset in (None, known), number
     # Offsets and copied records are committed in the same transaction, so the copy must contain both or neither.
-    values = copy.topic(COPY).scan(value_format="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
+    values = copy.topic(COPY).scan(value_format="text", columns=["value"]).to_pyarrow()["value"].to_pylist()
     copied: dict[int, list[int]] = {partition: [] for partition in range(PARTITIONS)}
     for _, partition, offset in map(str.split, values):
         copied[int(partition)].append(int(offset))

@@ -66,7 +66,7 @@ def test_new_topic_accepts_records_immediately(client: sl.Client, three: KafkaCl
 
 def test_table_round_trips_through_scan_splits_and_stream(client: sl.Client, three: KafkaCluster) -> None:
     topic = send(client, three, "three-tables", 30_000)
-    scan = topic.scan(key_format="int64", value_format="utf8")
+    scan = topic.scan(key_format="int64", value_format="text")
     table = scan.to_pyarrow()
     assert numbers(table) == list(range(30_000))
     assert [value.lstrip(".") for value in table["value"].to_pylist()] == [str(n) for n in table["key"].to_pylist()]

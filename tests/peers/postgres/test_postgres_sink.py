@@ -55,7 +55,7 @@ def test_json_is_written_as_it_was_sent(case: Case) -> None:
         ("2", 'a,"\n\\.\n', None, None, '{"a":[1.10]}', None),
     ]
     assert case.run().written == 0
-    assert case.cluster.admin().list_offsets(case.name)[sl.TopicPartition(case.name, 0)].offset == 3
+    assert case.cluster.admin().committed_offsets(case.name)[sl.TopicPartition(case.name, 0)].offset == 3
 
 
 def test_an_upsert_writes_only_the_columns_that_records_have_named(case: Case) -> None:
@@ -113,7 +113,7 @@ def test_schema_encoded_keys_are_decoded_without_key_format(case: Case) -> None:
     rows = pa.table({"id": [1, 2, 1], "n": [5, 6, None], "gone": [False, False, True]})
     formats: dict[str, Any] = {"key_format": "avro", "key_schema": {"id": pa.int64()}, "value_format": "avro"}
     with case.cluster.producer() as producer:
-        producer.send_table(case.name, rows, key=["id"], keep_key=True, tombstones="gone", **formats)
+        producer.send_table(case.name, rows, key=["id"], tombstones="gone", **formats)
     case.run(key="id")
     assert case.rows() == [(2, 6)]
 
@@ -208,7 +208,7 @@ def test_micro_batch_cut_short_by_byte_limit_skips_no_records(case: Case, monkey
     case.db("CREATE TABLE t (id int)")
     case.cluster.create_topic(case.name, num_partitions=3)
     with case.cluster.producer() as producer:
-        producer.send_table(case.name, pa.table({"id": range(40)}), key="id", keep_key=True)
+        producer.send_table(case.name, pa.table({"id": range(40)}), key="id")
     case.run()
     assert case.rows() == [(number,) for number in range(40)]
 

@@ -134,7 +134,7 @@ def test_read_committed_excludes_open_and_aborted_transactions(bootstrap: str) -
     transact(bootstrap, topic)
     client = sl.connect(bootstrap)
     scans = {
-        isolation: client.topic(topic).scan(columns=["value"], value_format="utf8", isolation_level=isolation)
+        isolation: client.topic(topic).scan(columns=["value"], value_format="text", isolation_level=isolation)
         for isolation in ("read_uncommitted", "read_committed")
     }
     values = {isolation: scan.to_pyarrow().column(0).to_pylist() for isolation, scan in scans.items()}

@@ -45,7 +45,12 @@ def test_a_group_continues_at_its_committed_offsets(bootstrap: str) -> Transcrip
         return [found.offset for found in offsets]
 
     client = sl.connect(bootstrap)
-    options = {"value": "utf8", "columns": ["partition", "offset", "value"], "group_id": "stream-group", "max_wait": 0}
+    options = {
+        "value_format": "text",
+        "columns": ["partition", "offset", "value"],
+        "group_id": "stream-group",
+        "max_wait": 0,
+    }
     seen = [committed()]
     with client.topic(topic).stream("earliest", **options) as stream:
         seen.append(read(stream, 40))
@@ -86,7 +91,7 @@ def test_read_committed_returns_only_committed_records(bootstrap: str) -> Transc
     topic = create(bootstrap, "stream-transactions")
     transact(bootstrap, topic)
     client = sl.connect(bootstrap)
-    options = {"columns": ["value"], "value": "utf8", "max_wait": 0, "isolation": "read_committed"}
+    options = {"columns": ["value"], "value_format": "text", "max_wait": 0, "isolation_level": "read_committed"}
     found: list[str] = []
     with client.topic(topic).stream("earliest", **options) as stream:
         while len(found) < 5:

@@ -35,9 +35,9 @@ def test_a_table_is_sent_scanned_and_copied(bootstrap: str) -> Transcript:
             "copy", scan, key="key", value="value", partition="partition", timestamp="timestamp", headers="headers"
         )
         reports.append([copied.rows, {str(p): list(part) for p, part in copied.partitions.items()}, len(copied.failed)])
-    rows = client.topic("rows").scan(key_format="int64", value_format="utf8").to_pyarrow()
+    rows = client.topic("rows").scan(key_format="int64", value_format="text").to_pyarrow()
     assert (
-        rows.to_pydict() == client.topic("copy").scan(key_format="int64", value_format="utf8").to_pyarrow().to_pydict()
+        rows.to_pydict() == client.topic("copy").scan(key_format="int64", value_format="text").to_pyarrow().to_pydict()
     )
     order = rows.sort_by([("timestamp", "ascending")])
     assert order["key"].to_pylist() == table["id"].to_pylist()

@@ -38,7 +38,7 @@ def fill(cluster: sl.Cluster, key: str, count: int, *, topic: str = "orders", **
 
 def keys(source: Any, topic: str = "orders") -> dict[str, int]:
     """Count a topic's records by key, using a scan."""
-    return dict(Counter(source.topic(topic).scan(key_format="utf8").to_pyarrow()["key"].to_pylist()))
+    return dict(Counter(source.topic(topic).scan(key_format="text").to_pyarrow()["key"].to_pylist()))
 
 
 def consumed(cluster: sl.Cluster) -> dict[str, int]:

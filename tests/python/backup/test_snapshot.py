@@ -186,7 +186,7 @@ def test_personal_details_are_masked(tmp_path: Path) -> None:
         with pytest.raises(sl.errors.KafkaError, match="mask failed: ValueError: no"):
             client.snapshot(tmp_path / "refused", mask=_failing_mask)
         assert [entry.name for entry in tmp_path.iterdir()] == ["copy"]
-    rows = sl.open_log(tmp_path / "copy").topic("orders").scan(key_format="utf8", value_format="json").to_polars()
+    rows = sl.open_log(tmp_path / "copy").topic("orders").scan(key_format="text", value_format="json").to_polars()
     assert rows["total"].to_list() == [5, 7]
     assert len(set(rows["name"]) | set(rows["key"])) == 1
     assert "Ann" not in rows["name"]

@@ -29,7 +29,7 @@ def send(cluster: sl.Cluster, *values: str, topic: str = "orders") -> None:
 
 
 def values(cluster: sl.Cluster | sl.DataDir, topic: str = "orders") -> list[str]:
-    return list(cluster.topic(topic).scan(value_format="utf8").to_pyarrow()["value"].to_pylist())
+    return list(cluster.topic(topic).scan(value_format="text").to_pyarrow()["value"].to_pylist())
 
 
 def test_snapshot_is_consistent_despite_concurrent_writes(origin: sl.Cluster, tmp_path: Path) -> None:

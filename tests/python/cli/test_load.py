@@ -56,7 +56,7 @@ def load(command: Callable[..., subprocess.CompletedProcess[bytes]], topic: sl.T
         (tmp_path / name).write_bytes(content)
         done = command("load", str(tmp_path / name), *arguments)
         assert done.returncode == 0, done.stderr.decode()
-        rows = topic.scan(key_format="utf8", value_format="utf8").to_pyarrow().to_pylist()
+        rows = topic.scan(key_format="text", value_format="text").to_pyarrow().to_pylist()
         return [(row["key"], json.loads(row["value"])) for row in rows]
 
     return run
@@ -193,7 +193,7 @@ def test_produce_handles_any_line_ending(
 ) -> None:
     done = command("produce", *arguments, stdin=content)
     assert done.returncode == 0, done.stderr.decode()
-    assert topic.scan(value_format="utf8").to_pyarrow()["value"].to_pylist() == values
+    assert topic.scan(value_format="text").to_pyarrow()["value"].to_pylist() == values
 
 
 def test_parquet_on_stdout_is_complete_or_unreadable(

@@ -157,7 +157,7 @@ def test_a_topic_shows_its_size_and_replicas(cluster: sl.Cluster, new_topic: Cal
     fill(cluster, topic, 1234)
     assert topic.record_count == 1234
     assert topic.size > 1234
-    assert topic.partitions == 4
+    assert topic.num_partitions == 4
     assert repr(topic).startswith(f"Topic '{topic.name}': 4 partitions, 1,234 records, ")
     assert repr(topic).endswith("replication 1, in sync")
     assert topic.configs()["cleanup.policy"].value == "delete"

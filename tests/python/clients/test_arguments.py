@@ -381,9 +381,9 @@ def test_creating_a_topic_returns_when_its_leader_serves_it() -> None:
 def test_exist_ok_makes_topic_creation_idempotent() -> None:
     with sl.Cluster() as cluster:
         admin = cluster.admin()
-        assert [cluster.create_topic("a", count, exist_ok=True).partitions for count in (2, 3)] == [2, 2]
-        assert admin.create_topic("a", exist_ok=True).partitions == 2
-        assert [topic.partitions for topic in admin.create_topics({"a": 5, "b": 4}, exist_ok=True)] == [2, 4]
+        assert [cluster.create_topic("a", count, exist_ok=True).num_partitions for count in (2, 3)] == [2, 2]
+        assert admin.create_topic("a", exist_ok=True).num_partitions == 2
+        assert [topic.num_partitions for topic in admin.create_topics({"a": 5, "b": 4}, exist_ok=True)] == [2, 4]
         with pytest.raises(errors.TopicAlreadyExistsError):
             cluster.create_topic("a")
         with pytest.raises(errors.InvalidTopicError):

@@ -24,7 +24,7 @@ def transact(client: sl.Client) -> None:
 
 CALLS: dict[str, Callable[[sl.Client], Any]] = {
     "list": lambda client: client.admin().list_topics(),
-    "describe": lambda client: client.topic("t").partitions,
+    "describe": lambda client: client.topic("t").num_partitions,
     "scan": lambda client: client.topic("t").scan().to_pyarrow(),
     "send": lambda client: client.producer().send("t", "x").result(),
     "transaction": transact,

@@ -129,7 +129,7 @@ def test_close_commits_only_returned_messages(cluster: sl.Cluster, topic: sl.Top
         for message in consumer:
             if message.offset == 41:
                 break
-    assert cluster.admin().list_offsets(topic.name)[TopicPartition(topic.name, 0)].offset == 42
+    assert cluster.admin().committed_offsets(topic.name)[TopicPartition(topic.name, 0)].offset == 42
 
 
 def test_offsets_are_committed_explicitly(cluster: sl.Cluster, topic: sl.Topic) -> None:

@@ -14,7 +14,7 @@ from support.waiting import until
 def committed(cluster: sl.Cluster, topic: sl.Topic) -> dict[int, int]:
     return {
         topic_partition.partition: committed_offset.offset
-        for topic_partition, committed_offset in cluster.admin().list_offsets(topic.name).items()
+        for topic_partition, committed_offset in cluster.admin().committed_offsets(topic.name).items()
     }
 
 

@@ -83,7 +83,7 @@ def run(cluster: sl.Cluster, topic: sl.Topic, kind: str, method: str, scenario: 
 
 
 def committed(cluster: sl.Cluster, topic: sl.Topic) -> int:
-    return sum(offset.offset for offset in cluster.admin().list_offsets(topic.name).values())
+    return sum(offset.offset for offset in cluster.admin().committed_offsets(topic.name).values())
 
 
 @pytest.mark.parametrize(

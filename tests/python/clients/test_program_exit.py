@@ -70,7 +70,7 @@ def run(cluster: sl.Cluster, client: str, end: str, topic: sl.Topic) -> subproce
 
 def committed(cluster: sl.Cluster, topic: sl.Topic) -> int:
     """Return the committed offset of the group named after the topic, or 0 if there is none."""
-    offsets = cluster.admin().list_offsets(topic.name)
+    offsets = cluster.admin().committed_offsets(topic.name)
     return sum(offset.offset for offset in offsets.values())
 
 

@@ -30,7 +30,7 @@ def recreate(cluster: sl.Cluster, name: str) -> None:
 
 def skipped(cluster: sl.Cluster, name: str) -> int:
     """Return how many records the group's next consumer would skip."""
-    return sum(committed.offset for committed in cluster.admin().list_offsets(name).values())
+    return sum(committed.offset for committed in cluster.admin().committed_offsets(name).values())
 
 
 @pytest.mark.parametrize("count", [2, 5])

@@ -53,7 +53,7 @@ def test_a_restarted_leader_assigns_what_was_created_meanwhile(cluster: sl.Clust
     if added[0] == "refunds":
         cluster.create_topic("refunds", 1)
     else:
-        cluster.admin().create_partitions("orders", total=2)
+        cluster.admin().create_partitions("orders", num_partitions=2)
 
     with member(cluster, "orders", "refunds") as leader:
         until("the new partition is assigned", lambda: assigned(leader) == {("orders", 0), added})

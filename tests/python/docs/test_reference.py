@@ -43,10 +43,9 @@ def test_each_public_name_has_a_page() -> None:
     pages = "".join(page.read_text() for page in REFERENCE.glob("*.md"))
     rendered = set(re.findall(r"(?m)^::: strandline\.(\w+)$", pages))
     errors = set(re.findall(r"(?m)^\| `(\w+)`", ERRORS.read_text()))
-    # Named tuples are on the `strandline.types` page, the version is on the index page, and `Job` and `LivePipeline`
-    # are on the aliases page.
+    # Named tuples are on the `strandline.types` page, and the version is on the index page.
     without_page = set(sl.__all__) - rendered - errors - set(sl.types.__all__)
-    assert without_page == {"errors", "__version__", "Job", "LivePipeline"}
+    assert without_page == {"errors", "__version__"}
 
 
 if __name__ == "__main__":

@@ -144,7 +144,7 @@ def test_a_wait_uses_no_group_and_creates_no_topic(cluster: sl.Cluster) -> None:
         cluster.producer().send("in", "a", partition=0).result()
         arrivals.wait({("in", 0): 0, ("deleted", 0): 0}, FOR_EVER)
     assert cluster.topics() == ["in"]
-    assert not cluster.admin().list_offsets("of-the-client")
+    assert not cluster.admin().committed_offsets("of-the-client")
 
 
 @pytest.mark.parametrize("kind", ["pipeline", "view"])

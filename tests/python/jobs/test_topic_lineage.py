@@ -120,7 +120,6 @@ def test_chained_pipelines_keep_watermarks_across_two_migrations() -> None:
 
 
 def test_legacy_class_names_remain_available() -> None:
-    assert sl.LivePipeline is sl.Run
     assert issubclass(sl.PipelineError, sl.JobError)
     assert issubclass(sl.MirrorError, sl.JobError)
     assert not issubclass(sl.MirrorError, sl.PipelineError)

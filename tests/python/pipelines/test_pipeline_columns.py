@@ -76,7 +76,7 @@ def test_query_can_use_field_first_seen_in_a_later_micro_batch(cluster: sl.Clust
     with cluster.producer() as producer:
         for columns in ({"ts": range(1700)}, {"ts": [1700], "off": [3]}, {"ts": range(1701, 6000)}):
             producer.send_table("in", pl.DataFrame(columns), value_format="json" if value == "json" else "avro")
-    job = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, batch_rows=1500)
+    job = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value_format=value)}, batch_rows=1500)
     assert len(job.preview(end=10)) == 0
     job.run(until="end")
     assert written(cluster, column="off") == [3]

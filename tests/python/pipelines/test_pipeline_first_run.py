@@ -190,7 +190,7 @@ def test_missing_write_permission_is_reported_at_startup(
 
 def test_own_output_used_as_table_must_be_keyed_and_compacted(cluster: sl.Cluster) -> None:
     send(cluster, [1])
-    inputs = {"events": "in", "own": sl.table("out", key="ts", schema=TIMES)}
+    inputs = {"events": "in", "own": sl.table("out", key_format="ts", schema=TIMES)}
     run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
     assert cluster.topic("out").configs()["cleanup.policy"].value == "compact"
     with pytest.warns(UserWarning, match="has no key= for topic out"):
@@ -232,7 +232,7 @@ def test_columns_can_select_a_field_missing_from_the_sample(cluster: sl.Cluster)
 @pytest.mark.parametrize("value", ["json", "debezium"])
 def test_all_null_column_works_in_any_function_until_type_is_known(cluster: sl.Cluster, value: str) -> None:
     query = "SELECT max(n) + 1 AS n, bool_or(note LIKE 'a%') AS has FROM events GROUP BY window_start"
-    job = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value=value)}, value_format="avro")
+    job = pipeline(cluster, query, inputs={"events": sl.rows("in", time="ts", value_format=value)}, value_format="avro")
     for rows in ([(0, None), (1000, None)], [(1001, 9), (1002, 100), (2000, None)]):
         for row in ({"ts": ts, "n": n, "note": None} for ts, n in rows):
             put(cluster, row if value == "json" else {"op": "c", "after": row, "source": {"ts_ms": 1}})
@@ -241,7 +241,7 @@ def test_all_null_column_works_in_any_function_until_type_is_known(cluster: sl.C
 
 
 def test_table_with_errors_null_continues_after_a_bad_record(cluster: sl.Cluster) -> None:
-    inputs = {"events": "in", "known": sl.table("known", key="id", errors="null")}
+    inputs = {"events": "in", "known": sl.table("known", key_format="id", errors="null")}
     for value, key in [("oops", '{"id":1}'), ({"id": 2}, '{"id":2}'), ("{}", "3")]:
         put(cluster, value, topic="known", key=key)
     send(cluster, [1, 2, 3])

@@ -78,8 +78,8 @@ def test_legacy_read_keywords_still_work(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("older", {"n": 1}, key="a").result()
     topic = cluster.topic("older")
-    formats: dict[str, Any] = {"key": "utf8", "value": "json"}
-    options: dict[str, Any] = {**formats, "isolation": "read_committed", "columns": ["key", "n"]}
+    formats: dict[str, Any] = {"key_format": "text", "value_format": "json"}
+    options: dict[str, Any] = {**formats, "isolation_level": "read_committed", "columns": ["key", "n"]}
     expected = [{"key": "a", "n": 1}]
     assert topic.scan(**options).to_pyarrow().to_pylist() == expected
     assert topic.to_pyarrow(**options).to_pylist() == expected

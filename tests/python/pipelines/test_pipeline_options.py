@@ -145,7 +145,10 @@ def test_time_option_uses_the_same_column_name_as_the_query(cluster: sl.Cluster,
 
 def test_table_columns_match_in_preview_and_apply(cluster: sl.Cluster) -> None:
     schema = pa.schema({"id": pa.int64(), "n": pa.int64()})
-    inputs = {"events": "in", "known": sl.table("out", key="user", columns={"user": "id", "m": "n"}, schema=schema)}
+    inputs = {
+        "events": "in",
+        "known": sl.table("out", key_format="user", columns={"user": "id", "m": "n"}, schema=schema),
+    }
     job = pipeline(cluster, "FROM known", inputs=inputs, window=None)
     rows = [{"id": 1, "n": 1}, {"id": 1, "n": 2}]
     send(cluster, [1])
@@ -208,7 +211,7 @@ def test_rejected_row_keeps_its_unparsed_time_string(cluster: sl.Cluster) -> Non
 @pytest.mark.parametrize("value", ["json", "schema"])
 @pytest.mark.parametrize("window", [None, "1s"])
 def test_undecodable_first_record_is_rejected(cluster: sl.Cluster, value: str, window: str | None) -> None:
-    inputs = {"events": sl.rows("in", time="ts", value=value, errors="reject", columns=["ts"])}
+    inputs = {"events": sl.rows("in", time="ts", value_format=value, errors="reject", columns=["ts"])}
     put(cluster, b"junk")
     assert pipeline(cluster, inputs=inputs, window=window).run(until="latest").rejected == 1
     with cluster.producer() as producer:
@@ -220,8 +223,8 @@ def test_undecodable_first_record_is_rejected(cluster: sl.Cluster, value: str, w
 def test_all_undecodable_records_are_rejected_or_raise_with_a_hint(cluster: sl.Cluster, value: str) -> None:
     put(cluster, *[b"junk"] * 600)
     with pytest.raises(sl.PipelineError, match='errors="reject"'):
-        run(cluster, inputs={"events": sl.rows("in", value=value)})
-    inputs = {"events": sl.rows("in", value=value, errors="reject")}
+        run(cluster, inputs={"events": sl.rows("in", value_format=value)})
+    inputs = {"events": sl.rows("in", value_format=value, errors="reject")}
     assert pipeline(cluster, inputs=inputs).run(until="latest").rejected == 600
 
 

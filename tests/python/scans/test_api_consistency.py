@@ -220,7 +220,7 @@ def typed(cluster: sl.Cluster) -> sl.Scan:
         ]
         producer.send_table("typed", rows)
     schema = pa.schema({"id": pa.int64()} | {f"c{at}": kind for at, (kind, _) in enumerate(TYPES)})
-    return cluster.topic("typed").scan(value_format="json", key_format="utf8", schema=schema, batch_rows=500)
+    return cluster.topic("typed").scan(value_format="json", key_format="text", schema=schema, batch_rows=500)
 
 
 @pytest.mark.parametrize(

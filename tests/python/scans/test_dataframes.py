@@ -38,7 +38,7 @@ def send(cluster: sl.Cluster, topic: sl.Topic) -> Send:
         with cluster.producer() as producer:
             sent = producer.send_table(topic.name, frame, **options)
         assert sent.failed == []
-        texts = topic.scan(value_format="utf8", columns=["value"]).to_pyarrow()["value"].to_pylist()
+        texts = topic.scan(value_format="text", columns=["value"]).to_pyarrow()["value"].to_pylist()
         return [json.loads(text, parse_float=Decimal) for text in texts]
 
     return run

@@ -233,10 +233,10 @@ def test_positions_never_move_backward(cluster: sl.Cluster, topic: sl.Topic, pro
         assert topic.scan([3]).positions == topic.stream([3]).positions == {0: 3}
         topic.scan(nightly, isolation_level="read_uncommitted").commit()
         topic.scan(nightly).commit()
-        assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
+        assert cluster.admin().committed_offsets(topic.name)[topic.name, 0].offset == 3
         with pytest.warns(UserWarning, match="another run has moved"):
             older.commit()
-        assert cluster.admin().list_offsets(topic.name)[topic.name, 0].offset == 3
+        assert cluster.admin().committed_offsets(topic.name)[topic.name, 0].offset == 3
 
 
 def test_commit_rejects_recreated_topic(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:

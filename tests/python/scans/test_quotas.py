@@ -36,6 +36,6 @@ def test_quota_throttles_table_copy_without_failing_it() -> None:
             set_quota(cluster.bootstrap_servers, key)
         with client.producer(delivery_timeout_ms=3000, max_block_ms=2500, buffer_memory=1_000_000, linger_ms=0) as slow:
             sent = slow.send_table(
-                "copy", client.topic("texts").scan(value_format="utf8", columns=["value"]), value="value"
+                "copy", client.topic("texts").scan(value_format="text", columns=["value"]), value="value"
             )
         assert (sent.rows, sent.failed) == (len(rows), [])

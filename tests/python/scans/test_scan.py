@@ -43,7 +43,7 @@ def either(request: pytest.FixtureRequest, cluster: sl.Cluster, numbers: sl.Topi
 
 
 def test_scan_returns_every_record_with_all_columns(either: sl.Topic) -> None:
-    scan = either.scan(key_format="utf8")
+    scan = either.scan(key_format="text")
     table = scan.to_pyarrow()
     assert table.schema == scan.schema
     assert [(field.name, str(field.type)) for field in table.schema] == [
@@ -65,7 +65,7 @@ def test_scan_returns_every_record_with_all_columns(either: sl.Topic) -> None:
 
 
 def test_all_libraries_read_the_same_rows(either: sl.Topic) -> None:
-    scan = either.scan(value_format="utf8", columns=["offset", "value"], partitions=[1])
+    scan = either.scan(value_format="text", columns=["offset", "value"], partitions=[1])
     expected = scan.to_pyarrow().to_pydict()
     assert len(expected["offset"]) == 100
     assert scan.to_polars().to_dict(as_series=False) == expected
@@ -148,7 +148,7 @@ def test_an_undecodable_key_is_an_error_or_null(either: sl.Topic) -> None:
 
 
 def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
-    scan = numbers.scan(columns={"at": "timestamp", "id": "key"}, key_format="utf8", limit=2)
+    scan = numbers.scan(columns={"at": "timestamp", "id": "key"}, key_format="text", limit=2)
     assert scan.columns == ["at", "id"]
     assert scan.to_polars().get_column("id").to_list() == ["k0", "k3"]
     assert scan.select(["id"]).columns == ["id"]
@@ -158,7 +158,7 @@ def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
 
 @pytest.mark.filterwarnings("ignore:ranges may include rows")
 def test_filter_pushdown_narrows_ranges_and_keeps_results_exact(either: sl.Topic) -> None:
-    scan = either.scan(key_format="utf8")
+    scan = either.scan(key_format="text")
     table = scan.to_pyarrow()
     moment = dt.datetime.fromtimestamp(T0 / 1000 + 50, dt.timezone.utc)
     stamp = pa.scalar(moment, pa.timestamp("ms", "UTC"))
@@ -220,7 +220,7 @@ def test_scan_ignores_later_writes_and_reports_deleted_records(
         for n in range(10):
             producer.send(topic.name, f"{LONG} {n}")
         producer.flush()
-        scan = topic.scan(columns=["value"], value_format="utf8", strict=True)
+        scan = topic.scan(columns=["value"], value_format="text", strict=True)
         producer.send(topic.name, "later").result()
     assert scan.to_pyarrow().num_rows == scan.count() == 10
     kept = scan.to_polars()
@@ -313,7 +313,7 @@ def test_to_pandas_equals_the_result_of_pyarrow(numbers: sl.Topic, topic: sl.Top
         producer.send(topic.name, "with", headers={"h": b"1"})
         producer.send(topic.name, "without")
     for scan in (
-        numbers.scan(key_format="utf8", value_format="utf8"),
+        numbers.scan(key_format="text", value_format="text"),
         topic.scan(),
         topic.scan(columns={"h": "headers"}),
     ):
@@ -328,8 +328,8 @@ def test_to_pandas_equals_the_result_of_pyarrow(numbers: sl.Topic, topic: sl.Top
 
 
 def test_dropping_headers_allows_csv_export_and_deduplication(twenty: sl.Topic) -> None:
-    whole = twenty.scan(key_format="utf8", value_format="json")
-    for scan in (twenty.scan(key_format="utf8", value_format="json", headers=False), whole.drop("headers")):
+    whole = twenty.scan(key_format="text", value_format="json")
+    for scan in (twenty.scan(key_format="text", value_format="json", headers=False), whole.drop("headers")):
         assert scan.to_polars().write_csv().startswith("partition,offset,timestamp,key,n,to\n")
         assert len(scan.to_pandas().drop_duplicates()) == 20
     with pytest.raises(ValueError, match='no column "header"'):

@@ -201,7 +201,7 @@ def test_many_rows_keep_their_order_in_each_partition(
     table = pa.table({"n": pa.array(range(count)), "v": pa.array([f"value {n}" for n in range(count)])})
     sent = producer.send_table(topic.name, table, key="n", value="v")
     assert (sent.rows, sent.failed) == (count, [])
-    found = topic.scan(key_format="int64", value_format="utf8").to_pyarrow()
+    found = topic.scan(key_format="int64", value_format="text").to_pyarrow()
     assert found.num_rows == count
     for partition, part in sent.partitions.items():
         rows = found.filter(pc.equal(found["partition"], partition))

@@ -48,8 +48,8 @@ SCHEMA = pa.schema([("delay", pa.decimal128(10, 1)), ("carrier", pa.string())])
     "options",
     [
         {},
-        {"start": {0: 7, 2: 9}, "end": 250, "columns": {"at": "timestamp", "id": "key"}, "key": "utf8"},
-        {"value": "json", "columns": ["offset", "value"], "isolation": "read_committed", "partitions": [2, 1]},
+        {"start": {0: 7, 2: 9}, "end": 250, "columns": {"at": "timestamp", "id": "key"}, "key_format": "text"},
+        {"value": "json", "columns": ["offset", "value"], "isolation_level": "read_committed", "partitions": [2, 1]},
         {"value": "json", "schema": SCHEMA, "errors": "column", "binary": "small", "batch_rows": 10},
         {"limit": 11, "binary": "view", "errors": "null"},
     ],
@@ -73,7 +73,7 @@ def test_a_pickled_scan_returns_the_same_rows(
 
 
 def test_splits_are_balanced_and_readable_in_another_process(flights: sl.Topic, elsewhere: ProcessPoolExecutor) -> None:
-    scan = flights.scan(value_format="utf8")
+    scan = flights.scan(value_format="text")
     expected = scan.to_pyarrow().to_pylist()
     for count in (1, 2, 4, 7):
         parts = scan.splits(count)
@@ -98,7 +98,7 @@ def test_a_pickled_scan_keeps_its_offsets(
         for n in range(10):
             producer.send(topic.name, str(n))
         producer.flush()
-        scan = topic.scan(columns=["value"], value_format="utf8", strict=True)
+        scan = topic.scan(columns=["value"], value_format="text", strict=True)
         producer.send(topic.name, "later").result()
     assert rows([scan], elsewhere) == [{"value": str(n)} for n in range(10)]
     cluster.admin().delete_records({(topic.name, 0): 4})
@@ -128,7 +128,7 @@ def test_pickled_data_dir_scan_reopens_by_path(tmp_path: Path, elsewhere: Proces
     with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
         for n in range(6):
             producer.send("kept", str(n))
-    scan = sl.open_log(tmp_path).topic("kept").scan(value_format="utf8", columns=["value"])
+    scan = sl.open_log(tmp_path).topic("kept").scan(value_format="text", columns=["value"])
     assert rows(scan.splits(3), elsewhere) == [{"value": str(n)} for n in range(6)]
 
 

@@ -35,7 +35,7 @@ def values(batch: pa.RecordBatch | None) -> list[str]:
 
 def follow(topic: sl.Topic, **options: object) -> sl.Stream:
     """Return a stream of string values that yields available records immediately."""
-    return topic.stream(**{"value": "utf8", "max_wait": 0, **options})
+    return topic.stream(**{"value_format": "text", "max_wait": 0, **options})
 
 
 def committed(cluster: sl.Cluster, group: str) -> dict[int, int]:
@@ -59,7 +59,7 @@ def test_stream_rows_match_scan_rows(cluster: sl.Cluster, topic: sl.Topic, binar
             headers = {"n": str(n).encode()} if n % 3 else None
             value = f"a value that is longer than a view holds by itself {n}" if n % 7 else None
             producer.send(topic.name, value, key=f"k{n}" if n % 5 else b"", headers=headers)
-    options = {"key": "utf8", "binary": binary}
+    options = {"key_format": "text", "binary": binary}
     scan = topic.scan(**options)
     with topic.stream("earliest", max_wait=0, **options) as stream:
         assert stream.schema.names == stream.columns == scan.columns

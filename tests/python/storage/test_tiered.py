@@ -80,7 +80,7 @@ def offsets(cluster: sl.Cluster, topic: str, time: int) -> int:
 
 
 def keys(cluster: sl.Cluster, topic: str, **options: object) -> list[int]:
-    table: pa.Table = cluster.topic(topic).scan(key_format="utf8", columns=["offset", "key"], **options).to_pyarrow()
+    table: pa.Table = cluster.topic(topic).scan(key_format="text", columns=["offset", "key"], **options).to_pyarrow()
     assert table["offset"].to_pylist() == [int(key) for key in table["key"].to_pylist()]
     return [int(key) for key in table["key"].to_pylist()]
 
@@ -122,12 +122,12 @@ def test_a_scan_reads_the_store_without_a_broker(tmp_path: Path, store: Path) ->
     topic = data.topic("flights")
     assert topic.ranges == {0: (0, last)}
     expected = [*range(100), *range(102, last)]
-    found = topic.scan(key_format="utf8", columns=["offset", "key"]).to_pyarrow()
+    found = topic.scan(key_format="text", columns=["offset", "key"]).to_pyarrow()
     assert [int(key) for key in found["key"].to_pylist()] == found["offset"].to_pylist() == expected
-    everything = topic.scan(key_format="utf8", isolation_level="read_uncommitted").to_pyarrow()
+    everything = topic.scan(key_format="text", isolation_level="read_uncommitted").to_pyarrow()
     assert everything["key"].to_pylist()[100] == "aborted"
     # Scan a range in the middle by offset (after a pickle round trip, as in another process) and by time.
-    part = pickle.loads(pickle.dumps(topic.scan(start=37, end=53, key_format="utf8")))
+    part = pickle.loads(pickle.dumps(topic.scan(start=37, end=53, key_format="text")))
     assert part.to_pyarrow()["offset"].to_pylist() == list(range(37, 53))
     since = dt.datetime.fromtimestamp(1_700_000_000.070, dt.timezone.utc)
     assert topic.scan(start=since, limit=3).to_pyarrow()["offset"].to_pylist() == [70, 71, 72]
@@ -156,12 +156,12 @@ def test_a_scan_of_a_cluster_reads_old_records_from_the_store(tmp_path: Path, cl
     old = dt.datetime.fromtimestamp(1_700_000_000.070, dt.timezone.utc)
     scans = [
         {},
-        {"isolation": "read_uncommitted"},
+        {"isolation_level": "read_uncommitted"},
         {"start": 37, "end": 153},
         {"start": old, "limit": 9},
         {"start": 150},
     ]
-    wanted = {"columns": ["offset", "timestamp", "key"], "key": "utf8"}
+    wanted = {"columns": ["offset", "timestamp", "key"], "key_format": "text"}
 
     def rows(client: sl.Cluster | sl.Client, options: dict[str, object]) -> list[dict[str, object]]:
         return client.topic("flights").scan(**wanted, **options).to_pyarrow().to_pylist()
@@ -175,7 +175,7 @@ def test_a_scan_of_a_cluster_reads_old_records_from_the_store(tmp_path: Path, cl
         assert [len(found) for found in expected] == [153, 154, 114, 9, 12]
         assert [rows(client, options) for options in scans] == expected
         assert own == [found for found, options in zip(expected, scans, strict=True) if "limit" not in options]
-        again = pickle.loads(pickle.dumps(client.topic("flights").scan(start=37, key_format="utf8")))
+        again = pickle.loads(pickle.dumps(client.topic("flights").scan(start=37, key_format="text")))
         assert again.to_pyarrow()["offset"].to_pylist()[:2] == [37, 38]
     # Without the store, the brokers send all records.
     with sl.connect(cluster.bootstrap_servers, store={"url": str(tmp_path / "empty")}) as client:

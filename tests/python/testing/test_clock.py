@@ -31,7 +31,7 @@ def send(cluster: sl.Cluster, topic: str, *pairs: tuple[str | None, str]) -> Non
 
 
 def values(topic: sl.Topic, **bounds: object) -> list[str]:
-    found: list[str] = topic.scan(value_format="utf8", **bounds).to_pyarrow()["value"].to_pylist()
+    found: list[str] = topic.scan(value_format="text", **bounds).to_pyarrow()["value"].to_pylist()
     return found
 
 

@@ -16,7 +16,7 @@ from strandline.explore._schedule import KINDS, Commit, Fault, Line, Nth, for_on
 from strandline.explore._server import takes_run
 from strandline.explore._story import Step, request_steps, story
 from strandline.explore._traffic import EXPLORER, Input, Traffic
-from strandline.requests import Request
+from strandline.results import Request
 
 
 def row(number: int, api: str, **values: object) -> Request:

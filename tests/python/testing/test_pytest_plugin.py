@@ -21,7 +21,7 @@ def test_fixtures_work_with_strandline_clients(
 ) -> None:
     kafka_producer.send(kafka_topic, key="UA", value="119.00").result()
     assert [(message.key, message.value) for message in kafka_consumer] == [(b"UA", b"119.00")]
-    assert kafka_topic.topic.scan(value_format="utf8").to_pyarrow()["value"].to_pylist() == ["119.00"]
+    assert kafka_topic.topic.scan(value_format="text").to_pyarrow()["value"].to_pylist() == ["119.00"]
 
 
 def test_confluent_kafka(kafka_bootstrap: str, kafka_topic: KafkaTopic) -> None:
@@ -86,9 +86,9 @@ def test_a_topic_is_named_after_its_test(kafka_topic: KafkaTopic, kafka_topic_fa
     assert kafka_topic == kafka_topic.name == "test_a_topic_is_named_after_its_test"
     assert type(kafka_topic.name) is type(f"{kafka_topic}") is str
     assert kafka_topic_factory() == f"{kafka_topic}-2"
-    dead = kafka_topic_factory("dead", partitions=2, config={"retention.ms": 1000})
+    dead = kafka_topic_factory("dead", num_partitions=2, config={"retention.ms": 1000})
     assert dead == f"{kafka_topic}-dead"
-    assert (dead.topic.partitions, dead.topic.configs()["retention.ms"].value) == (2, "1000")
+    assert (dead.topic.num_partitions, dead.topic.configs()["retention.ms"].value) == (2, "1000")
 
 
 @pytest.mark.parametrize("carrier", ["UA/1", "ä" * 300])
@@ -162,7 +162,7 @@ def test_options_are_read_from_pyproject(pytester: pytest.Pytester) -> None:
             configs = kafka_cluster.admin().describe_configs(broker=1)
             assert configs["num.partitions"].value == "5"
             assert configs["log.retention.ms"].value == "60000"
-            assert kafka_topic.topic.partitions == 3
+            assert kafka_topic.topic.num_partitions == 3
             assert kafka_topic.topic.configs()["cleanup.policy"].value == "compact"
             other = kafka_topic_factory(partitions=1, config={"cleanup.policy": "delete"}).topic
             assert (other.partitions, other.configs()["cleanup.policy"].value) == (1, "delete")
@@ -205,18 +205,18 @@ def test_marker_configures_the_cluster_and_topic(pytester: pytest.Pytester) -> N
             def test_class(self, kafka_topic, kafka_cluster, kafka_bootstrap):
                 assert of(kafka_cluster) == "7"
                 assert kafka_bootstrap == kafka_cluster.bootstrap_servers == kafka_topic.cluster.bootstrap_servers
-                assert kafka_topic.topic.partitions == 2
+                assert kafka_topic.topic.num_partitions == 2
                 assert kafka_topic.topic.configs()["retention.ms"].value == "5000"
                 SEEN.append(kafka_bootstrap)
 
             @pytest.mark.kafka(partitions=4)
             def test_nearest_wins(self, kafka_topic, kafka_bootstrap):
-                assert kafka_topic.topic.partitions == 4
+                assert kafka_topic.topic.num_partitions == 4
                 SEEN.append(kafka_bootstrap)
 
         def test_plain(kafka_cluster, kafka_topic):
             assert of(kafka_cluster) == "1"
-            assert kafka_topic.topic.partitions == 1
+            assert kafka_topic.topic.num_partitions == 1
 
         @pytest.mark.parametrize("kafka_cluster", [{"num.partitions": 8}, {"num.partitions": 9}], indirect=True)
         def test_parameters(kafka_cluster):
@@ -444,7 +444,7 @@ def test_pytest_lists_the_fixtures() -> None:
 def test_the_options_in_the_guide_apply(pytester: pytest.Pytester) -> None:
     [toml] = re.findall(r"```toml\n(.*?)```", (ROOT / "docs" / "testing/pytest.md").read_text(), re.DOTALL)
     pytester.makepyprojecttoml(toml)
-    pytester.makepyfile("def test_it(kafka_topic):\n    assert kafka_topic.topic.partitions == 4")
+    pytester.makepyfile("def test_it(kafka_topic):\n    assert kafka_topic.topic.num_partitions == 4")
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
 
 

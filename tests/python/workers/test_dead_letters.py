@@ -77,7 +77,7 @@ def handle(job):
         threading.Event().wait()
     os.write(1, b"%d\\n" % job.offset)
 queue = sl.connect(sys.argv[1]).queue(sys.argv[2], group_id=sys.argv[2])
-queue.run(handle, workers=4, dead_letter=sys.argv[2] + ".dead", progress=lambda done, failed: failed and queue.stop())
+queue.process(handle, workers=4, dead_letter=sys.argv[2] + ".dead", progress=lambda done, failed: failed and queue.stop())
 """
 
 

@@ -71,7 +71,7 @@ def test_future_returned_by_an_async_handler_is_awaited(cluster: sl.Cluster, top
             return pool.submit(int, "no number")
 
         queue = queue_of(cluster, topic, 1, "async_")
-        return await queue.run(work, retries=0, dead_letter=f"{topic.name}.dead", progress=lambda *_: queue.stop())
+        return await queue.process(work, retries=0, dead_letter=f"{topic.name}.dead", progress=lambda *_: queue.stop())
 
     with ThreadPoolExecutor() as pool:
         assert asyncio.run(main()) == (0, 1)
@@ -81,7 +81,7 @@ def test_future_raising_stop_iteration_counts_as_a_failed_attempt(cluster: sl.Cl
     async def main() -> Any:
         queue = queue_of(cluster, topic, 1, "async_")
         options: dict[str, Any] = {"retries": 0, "dead_letter": f"{topic.name}.dead"}
-        return await queue.run(lambda _: pool.submit(next, iter(())), progress=lambda *_: queue.stop(), **options)
+        return await queue.process(lambda _: pool.submit(next, iter(())), progress=lambda *_: queue.stop(), **options)
 
     with ThreadPoolExecutor() as pool:
         assert asyncio.run(main()) == (0, 1)

@@ -63,7 +63,7 @@ def test_idle_timeout_ends_iteration_and_run(cluster: sl.Cluster, topic: sl.Topi
 
     with cluster.queue(topic.name, group_id=topic.name, idle_timeout=0.1) as queue:
         assert list(queue) == []
-        assert queue.run(print) == (0, 0)
+        assert queue.process(print) == (0, 0)
     assert asyncio.run(main()) == []
 
 
@@ -181,7 +181,7 @@ def test_workers_run_concurrently_and_dead_letter_failed_jobs(cluster: sl.Cluste
 
     queue = cluster.queue(jobs.name, group_id="pool")
     dead = f"{jobs.name}.dead"
-    worked = queue.run(handle, workers=4, retries=2, backoff=0.05, dead_letter=dead, progress=progress)
+    worked = queue.process(handle, workers=4, retries=2, backoff=0.05, dead_letter=dead, progress=progress)
     assert worked == (9, 1)
     assert reports[-1] == worked
     assert tries == Counter({number: 3 if number in {7, 8} else 1 for number in range(10)})
@@ -204,7 +204,7 @@ def test_stop_lets_in_flight_jobs_finish(cluster: sl.Cluster, jobs: sl.Topic) ->
         until("the loop stops", lambda: control.is_stopping)
         done.append(int(job.value))
 
-    assert queue.run(handle, workers=2) == (len(done), 0)
+    assert queue.process(handle, workers=2) == (len(done), 0)
     assert 1 <= len(done) <= 2
     assert left(cluster, jobs, "stops") == 10 - len(done)
     rest = numbers(islice(cluster.queue(jobs.name, group_id="stops"), 10 - len(done)))
@@ -295,7 +295,7 @@ def test_async_workers_run_concurrently_and_retry_failed_jobs(run: Run, cluster:
                 raise ValueError
 
         queue = cluster.async_queue(jobs.name, group_id=group)
-        worked = await queue.run(
+        worked = await queue.process(
             handle,
             workers=5,
             retries=1,

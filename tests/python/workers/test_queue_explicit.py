@@ -98,7 +98,7 @@ def test_next_can_hold_several_jobs_and_run_accepts_automatically(cluster: sl.Cl
     with explicit(cluster, topic, 3) as queue:
         batch = [queue.next(WAIT) for _ in range(2)]
         assert all(job.accept() for job in batch)
-        assert queue.run(lambda _: queue.stop()) == (1, 0)
+        assert queue.process(lambda _: queue.stop()) == (1, 0)
     assert queue.counts.accepted == 3
 
 

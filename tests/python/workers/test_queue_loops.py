@@ -192,9 +192,9 @@ def test_run_counts_reflect_the_handlers_explicit_decisions(
             queue.stop()
 
     async def main() -> Any:
-        return await queue.run(handler)
+        return await queue.process(handler)
 
-    assert (asyncio.run(main()) if prefix else queue.run(handler)) == worked
+    assert (asyncio.run(main()) if prefix else queue.process(handler)) == worked
 
 
 def test_job_is_dead_lettered_despite_lost_fetch_responses(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -204,7 +204,7 @@ def test_job_is_dead_lettered_despite_lost_fetch_responses(cluster: sl.Cluster, 
         queue.next()
     queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=WAIT, client_id=topic.name, retry_backoff_ms=1)
     cluster.brokers[0].lose_responses("ShareFetch", times=6, client_id=topic.name)
-    assert queue.run(work, dead_letter=letters.name, progress=lambda *_: queue.stop()) == (0, 1)
+    assert queue.process(work, dead_letter=letters.name, progress=lambda *_: queue.stop()) == (0, 1)
     assert letters.record_count == 1
 
 

@@ -206,7 +206,7 @@ def test_sigterm_terminates_a_process_forked_by_a_handler(cluster: sl.Cluster, t
         queue.stop()
 
     queue = queue_of(cluster, topic, 1)
-    queue.run(handle)
+    queue.process(handle)
     assert codes == [-signal.SIGTERM]
 
 

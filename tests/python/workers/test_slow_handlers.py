@@ -105,7 +105,7 @@ def test_job_that_stalls_its_partition_is_logged_and_diagnosed(
     expected = f"{topic.name}-0 at offset 0 is unfinished and holds back its partition"
 
     def stalls() -> list[str]:
-        findings = cluster.doctor(group=topic.name).findings
+        findings = cluster.doctor(group_id=topic.name).findings
         return [finding.text for finding in findings if finding.code == "queue-stalled"]
 
     # The worker that holds the job is not the one that reaches the limit.

@@ -115,4 +115,4 @@ def test_a_slow_job_does_not_make_a_full_queue_seem_idle(cluster: sl.Cluster, to
             threading.Event().wait(idle_timeout + 0.5)
 
     queue = cluster.queue(topic.name, group_id=topic.name, idle_timeout=idle_timeout)
-    assert queue.run(handle, workers=4).done == 2100
+    assert queue.process(handle, workers=4).done == 2100

@@ -39,17 +39,15 @@ impl Producer {
     ///     columns is encoded as a JSON object. By default, records have no key.
     /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
     ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-    ///     `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
-    ///     `"text"`, which matches `send`.
+    ///     `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as text, as by `send`, unless
+    ///     you pass `"binary"`.
     /// key_schema : Schema, optional
     ///     Key schema. Accepts the same types as `schema`.
-    /// keep : bool, default False
-    ///     Also include the `key` and `timestamp` columns in the value.
-    /// keep_key : bool, default False
-    ///     Also include the `key` columns in the value.
+    /// keep : bool, default True
+    ///     Include the `key` and `timestamp` columns in the value. Ignored if you pass `value` or `schema`.
     /// value : str or list of str, optional
     ///     Column to use as the record value, or a list of columns to encode as an object. By default, the
-    ///     value is an object containing every column not named in another argument.
+    ///     value is an object containing every column except `partition`, `headers` and `tombstones`.
     /// value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
     ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
     ///     Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
@@ -74,8 +72,8 @@ impl Producer {
     ///     Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
     ///     deletes their key from a compacted topic.
     /// allow_nan : bool, default False
-    ///     Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
-    ///     these values.
+    ///     Write `NaN` and `Infinity` to JSON, which scans and Python's `json` module can read. Otherwise, NaN
+    ///     is written as null, and a row with an infinite number fails.
     /// pace : float, optional
     ///     Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
     ///     3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
@@ -114,11 +112,11 @@ impl Producer {
     /// >>> sent
     /// SentTable(rows=2, partitions={0: SentPartition(rows=2, first_offset=0, last_offset=1)}, failed=[])
     /// >>> values
-    /// ['{"to":"IAH","delay":11}', '{"to":"MIA","delay":null}']
+    /// ['{"carrier":"UA","to":"IAH","delay":11}', '{"carrier":"AA","to":"MIA","delay":null}']
     /// >>> copied.rows
     /// 2
     #[pyo3(signature = (
-        topic, data, *, key=None, key_format=None, key_schema=None, keep=false, keep_key=false, value=None,
+        topic, data, *, key=None, key_format=None, key_schema=None, keep=true, value=None,
         value_format=None, schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false,
         pace=None
     ))]
@@ -132,7 +130,6 @@ impl Producer {
         key_format: Option<&str>,
         key_schema: Option<&Bound<'py, PyAny>>,
         keep: bool,
-        keep_key: bool,
         value: Option<&Bound<'py, PyAny>>,
         value_format: Option<&str>,
         schema: Option<&Bound<'py, PyAny>>,
@@ -144,10 +141,10 @@ impl Producer {
         pace: Option<f64>,
     ) -> PyResult<Bound<'py, PyAny>> {
         let options = send_table::options(key, value, partition, timestamp, headers)?;
-        let options = ArrowProduceOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
+        let options = ArrowProduceOptions { tombstones, allow_nan, ..options };
         let key = Encoding::key(key_format, key_schema);
         let value = Encoding::value(value_format, schema);
-        let arguments = Arguments { topic, options, keep_key, key, value, pace };
+        let arguments = Arguments { topic, options, keep, key, value, pace };
         let producer = self.0.inner()?;
         let schemas = &*self.0.schemas;
         let is_blocking = true;
@@ -184,17 +181,15 @@ impl AsyncProducer {
     ///     columns is encoded as a JSON object. By default, records have no key.
     /// key_format : {"binary", "text", "json", "json-schema", "avro", "protobuf"}, optional
     ///     Serialization format for the key. `"text"` sends the number 42 as `b"42"`. `"json-schema"`,
-    ///     `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as 16 bytes unless you pass
-    ///     `"text"`, which matches `send`.
+    ///     `"avro"` and `"protobuf"` require a schema registry. UUIDs are sent as text, as by `send`, unless
+    ///     you pass `"binary"`.
     /// key_schema : Schema, optional
     ///     Key schema. Accepts the same types as `schema`.
-    /// keep : bool, default False
-    ///     Also include the `key` and `timestamp` columns in the value.
-    /// keep_key : bool, default False
-    ///     Also include the `key` columns in the value.
+    /// keep : bool, default True
+    ///     Include the `key` and `timestamp` columns in the value. Ignored if you pass `value` or `schema`.
     /// value : str or list of str, optional
     ///     Column to use as the record value, or a list of columns to encode as an object. By default, the
-    ///     value is an object containing every column not named in another argument.
+    ///     value is an object containing every column except `partition`, `headers` and `tombstones`.
     /// value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
     ///     Serialization format for the value. Defaults to the format that `schema` implies, or `"json"`.
     ///     Formats other than `"json"` require a schema registry. If you omit `schema`, they use the
@@ -219,8 +214,8 @@ impl AsyncProducer {
     ///     Boolean column that marks deletes. Rows where it is `True` are sent with a null value, which
     ///     deletes their key from a compacted topic.
     /// allow_nan : bool, default False
-    ///     Write `NaN` and `Infinity` to JSON instead of null. Scans and Python's `json` module can read
-    ///     these values.
+    ///     Write `NaN` and `Infinity` to JSON, which scans and Python's `json` module can read. Otherwise, NaN
+    ///     is written as null, and a row with an infinite number fails.
     /// pace : float, optional
     ///     Replay the rows at this multiple of real time, based on the `timestamp` column. For example,
     ///     3600 sends an hour of data per second. Row order and timestamps are preserved, and out-of-order
@@ -257,7 +252,7 @@ impl AsyncProducer {
     /// >>> asyncio.run(main()).rows
     /// 2
     #[pyo3(signature = (
-        topic, data, *, key=None, key_format=None, key_schema=None, keep=false, keep_key=false, value=None,
+        topic, data, *, key=None, key_format=None, key_schema=None, keep=true, value=None,
         value_format=None, schema=None, partition=None, timestamp=None, headers=None, tombstones=None, allow_nan=false,
         pace=None
     ))]
@@ -270,7 +265,6 @@ impl AsyncProducer {
         key_format: Option<&str>,
         key_schema: Option<&Bound<'py, PyAny>>,
         keep: bool,
-        keep_key: bool,
         value: Option<&Bound<'py, PyAny>>,
         value_format: Option<&str>,
         schema: Option<&Bound<'py, PyAny>>,
@@ -282,10 +276,10 @@ impl AsyncProducer {
         pace: Option<f64>,
     ) -> PyResult<Coroutine> {
         let options = send_table::options(key, value, partition, timestamp, headers)?;
-        let options = ArrowProduceOptions { tombstones, allow_nan, keeps_timestamp: keep, ..options };
+        let options = ArrowProduceOptions { tombstones, allow_nan, ..options };
         let key = Encoding::key(key_format, key_schema);
         let value = Encoding::value(value_format, schema);
-        let arguments = Arguments { topic, options, keep_key, key, value, pace };
+        let arguments = Arguments { topic, options, keep, key, value, pace };
         let producer = slf.get().0.inner()?;
         let schemas = &*slf.get().0.schemas;
         let is_blocking = false;

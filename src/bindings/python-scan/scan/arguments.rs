@@ -7,6 +7,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyString;
 use strandline_common::ids::Offset;
+use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime::errors;
 use strandline_python_source as source;
@@ -100,6 +101,8 @@ pub(crate) fn resolve_scan<'py>(
         },
         None => resolve_offsets(py, origin, topic, options, &given)?,
     };
+    let may_skip = bounds.base.is_none() && bounds.reads_retained_records() && !given.strict && !given.for_job;
+    let scan = if may_skip { scan.with_gap_policy(GapPolicy::Skip) } else { scan };
     let scan = bounds.share_limit(py, scan, given.limit)?;
     let ResolvedColumns { scan, lacks_fields, columns, warnings } = resolve_columns(py, request, scan)?;
 
@@ -140,8 +143,8 @@ fn resolve_offsets(
 
     let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
     let mut resumed = work::run(py, move || position::resumed(&source, options, read_to_end))?;
-    if !given.strict && !given.for_job {
-        resumed.scan = resumed.scan.with_gap_policy(GapPolicy::Skip);
+    if let Some(problem) = resumed.past_end_warnings.pop() {
+        return Err(errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, problem));
     }
     Ok(resumed)
 }

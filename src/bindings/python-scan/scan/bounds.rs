@@ -52,13 +52,18 @@ impl Bounds {
         let start = match (&start_group, start) {
             (Some(group), _) => ScanBound::Offsets(group.offsets.clone()),
             (None, Some(start)) => position::parse(origin, topic, partitions, start, "start")?,
-            // By default, a stream starts at the end, and a scan at the beginning.
-            (None, None) if given.follows => ScanBound::Latest,
+            // By default, an unbounded stream starts at the end, and any other read at the beginning.
+            (None, None) if given.follows && given.end.is_none() => ScanBound::Latest,
             (None, None) => ScanBound::Earliest,
         };
         let end =
             given.end.map_or(Ok(ScanBound::Latest), |end| position::parse(origin, topic, partitions, end, "end"))?;
         Ok(Bounds { start, end, base, start_group, member_offsets })
+    }
+
+    /// Returns whether the scan reads whatever the topic retains, as opposed to particular offsets or times.
+    pub(super) fn reads_retained_records(&self) -> bool {
+        self.start == ScanBound::Earliest && matches!(self.end, ScanBound::Latest | ScanBound::Time(_))
     }
 
     /// Divides the limit of a group's scan among its partitions.
@@ -75,7 +80,7 @@ impl Bounds {
         Ok(capped.scan)
     }
 
-    /// Warns if the log does not contain the requested records, or raises if the scan is strict.
+    /// Raises if the log does not contain the requested records.
     pub(super) fn check(
         &self,
         py: Python<'_>,

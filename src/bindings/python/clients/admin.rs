@@ -13,7 +13,7 @@ use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::{Coroutine, CoroutineStep};
 use strandline_python_runtime::types::{OffsetArgument, PartitionArgument, PartitionsArgument};
-use strandline_python_runtime::{ProcessLocal, arg, convert, either, spelling, types};
+use strandline_python_runtime::{ProcessLocal, arg, convert, spelling, types};
 use strandline_python_source::settings::Config;
 use strandline_python_source::{ClusterSource, PickleReduction, reduce_via_client};
 
@@ -129,8 +129,6 @@ faces! {
         /// exist_ok : bool, default False
         ///     Return an existing topic instead of raising an error. Its partition count and configuration are
         ///     neither checked nor changed.
-        /// partitions : int, optional
-        ///     Alias for `num_partitions`.
         /// **configs : ConfigValue
         ///     Topic configuration as keyword arguments, with underscores instead of dots, such as
         ///     `retention_ms=60_000`.
@@ -149,21 +147,20 @@ faces! {
         /// InvalidConfigError
         ///     If a config name is unknown or its value is invalid.
         #[pyo3(signature = (
-            name, num_partitions=None, replication_factor=None, config=None, *, exist_ok=false, partitions=None, **configs
+            name, num_partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs
         ))]
         fn create_topic(
             &self,
             py,
             #[pyo3(from_py_with = arg::topic_name)] name: String,
-            num_partitions: Option<i32>,
+            num_partitions: i32,
             replication_factor: Option<i16>,
             config: Option<Config<'_>>,
             exist_ok: bool,
-            partitions: Option<i32>,
             **configs,
         ) -> Call {
             let configs = convert::configs(config.as_deref(), configs)?;
-            let topics = [(name, either!(num_partitions, partitions)?.unwrap_or(1))];
+            let topics = [(name, num_partitions)];
             create_topics(self.source()?, topics, replication_factor, configs, exist_ok, ResultShape::Single)
         }
 
@@ -277,24 +274,20 @@ faces! {
         ///     Topic to add partitions to.
         /// num_partitions : int
         ///     New total number of partitions.
-        /// total : int, optional
-        ///     Alias for `num_partitions`.
         ///
         /// Raises
         /// ------
         /// InvalidPartitionsError
         ///     If the topic already has at least that many partitions.
-        #[pyo3(signature = (topic, num_partitions=None, *, total=None))]
+        #[pyo3(signature = (topic, num_partitions))]
         fn create_partitions(
             &self,
             py,
             #[pyo3(from_py_with = arg::topic)] topic: String,
-            num_partitions: Option<i32>,
-            total: Option<i32>,
+            num_partitions: i32,
         ) -> Call {
-            let total = either!(required num_partitions, total)?;
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { done(admin.create_partitions(&[(topic, total)]).await) }, nothing))
+            Ok(Call::new(async move { done(admin.create_partitions(&[(topic, num_partitions)]).await) }, nothing))
         }
 
         /// Return the configuration of a topic, group or broker.
@@ -313,14 +306,12 @@ faces! {
         ///     Describe the cluster-wide broker defaults.
         /// documentation : bool, default False
         ///     Include the broker's documentation for each config.
-        /// group : str, optional
-        ///     Alias for `group_id`.
         ///
         /// Returns
         /// -------
         /// dict of str to ConfigEntry
         ///     The configs, keyed by name, such as `"retention.ms"`.
-        #[pyo3(signature = (*, topic=None, group_id=None, broker=None, all_brokers=false, documentation=false, group=None))]
+        #[pyo3(signature = (*, topic=None, group_id=None, broker=None, all_brokers=false, documentation=false))]
         fn describe_configs(
             &self,
             py,
@@ -329,9 +320,8 @@ faces! {
             broker: Option<NodeId>,
             all_brokers: bool,
             documentation: bool,
-            group: Option<String>,
         ) -> Call {
-            let resource = [convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?];
+            let resource = [convert::config_resource(topic, group_id, broker, all_brokers)?];
             let admin = self.source()?.owned_admin()?;
             let describing =
                 async move { all(admin.describe_configs_with_documentation(&resource, documentation).await) };
@@ -368,8 +358,6 @@ faces! {
         ///     Validate the change without applying it.
         /// validate_only : bool, optional
         ///     Alias for `dry_run`.
-        /// group : str, optional
-        ///     Alias for `group_id`.
         ///
         /// Raises
         /// ------
@@ -386,7 +374,7 @@ faces! {
         /// '60000'
         #[pyo3(signature = (
             *, topic=None, group_id=None, broker=None, all_brokers=false, set=None, delete=None, append=None,
-            subtract=None, dry_run=None, validate_only=None, group=None
+            subtract=None, dry_run=None, validate_only=None
         ))]
         fn alter_configs(
             &self,
@@ -401,10 +389,9 @@ faces! {
             #[pyo3(from_py_with = arg::subtract)] subtract: Option<Config<'_>>,
             dry_run: Option<bool>,
             validate_only: Option<bool>,
-            group: Option<String>,
         ) -> Call {
-            let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
-            let resource = convert::config_resource(topic, either!(group_id, group)?, broker, all_brokers)?;
+            let dry_run = spelling::one_of("dry_run", dry_run, "validate_only", validate_only)?.unwrap_or(false);
+            let resource = convert::config_resource(topic, group_id, broker, all_brokers)?;
             let with = |dict: Option<Config<'_>>, change: fn(String, String) -> ConfigChange| -> PyResult<Vec<_>> {
                 let pairs = self.source()?.resolve_broker_paths(convert::configs(dict.as_deref(), None)?)?;
                 Ok(pairs.into_iter().map(|(name, value)| change(name, value)).collect())
@@ -493,21 +480,6 @@ faces! {
             }))
         }
 
-        /// Alias for `committed_offsets`.
-        ///
-        /// Parameters
-        /// ----------
-        /// group_id : str
-        ///     Group ID.
-        /// partitions : list of TopicPartition, optional
-        ///     Partitions to look up. Defaults to all partitions with a committed offset.
-        /// group : str, optional
-        ///     Alias for `group_id`.
-        #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
-        fn list_offsets(&self, py, group_id: Option<String>, partitions: Option<PartitionsArgument>, group: Option<String>) -> Call {
-            self.committed_offsets(py, either!(required group_id, group)?, partitions)
-        }
-
         /// Set the committed offsets of an inactive group.
         ///
         /// Parameters
@@ -516,26 +488,16 @@ faces! {
         ///     Group ID.
         /// offsets : dict of TopicPartition to int or CommittedOffset
         ///     Next offset to read in each partition.
-        /// group : str, optional
-        ///     Alias for `group_id`.
         ///
         /// Raises
         /// ------
         /// UnknownMemberIdError
         ///     If the group has active members.
-        #[pyo3(signature = (group_id=None, offsets=None, *, group=None))]
-        fn alter_offsets(
-            &self,
-            py,
-            group_id: Option<String>,
-            offsets: Option<HashMap<PartitionArgument, OffsetArgument>>,
-            group: Option<String>,
-        ) -> Call {
-            let group = either!(required group_id, group)?;
-            let offsets = spelling::required("offsets", offsets)?;
+        #[pyo3(signature = (group_id, offsets))]
+        fn alter_offsets(&self, py, group_id: String, offsets: HashMap<PartitionArgument, OffsetArgument>) -> Call {
             let offsets = offsets.into_iter().map(|(named, commit)| (named.0, commit.0)).collect();
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { admin.alter_group_offsets(&group, &offsets).await }, nothing))
+            Ok(Call::new(async move { admin.alter_group_offsets(&group_id, &offsets).await }, nothing))
         }
 
         /// Delete a group's committed offsets for the given partitions.
@@ -546,19 +508,15 @@ faces! {
         ///     Group ID.
         /// partitions : list of TopicPartition
         ///     Partitions to delete offsets for.
-        /// group : str, optional
-        ///     Alias for `group_id`.
         ///
         /// Raises
         /// ------
         /// GroupSubscribedToTopicError
         ///     If a group member is subscribed to one of the topics.
-        #[pyo3(signature = (group_id=None, partitions=None, *, group=None))]
-        fn delete_offsets(&self, py, group_id: Option<String>, partitions: Option<PartitionsArgument>, group: Option<String>) -> Call {
-            let group = either!(required group_id, group)?;
-            let partitions = types::names(spelling::required("partitions", partitions)?);
+        fn delete_offsets(&self, py, group_id: String, partitions: PartitionsArgument) -> Call {
+            let partitions = types::names(partitions);
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { done(admin.delete_group_offsets(&group, &partitions).await) }, nothing))
+            Ok(Call::new(async move { done(admin.delete_group_offsets(&group_id, &partitions).await) }, nothing))
         }
 
         /// Describe the cluster.

@@ -12,7 +12,7 @@ use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::types::PartitionArgument;
-use strandline_python_runtime::{arg, convert, either, errors, kinds, types};
+use strandline_python_runtime::{arg, convert, errors, kinds, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 use crate::clients::described::{done, list};
@@ -328,8 +328,6 @@ faces! {
         /// ----------
         /// broker : int
         ///     ID of the node to remove.
-        /// node : int, optional
-        ///     Alias for `broker`.
         ///
         /// Raises
         /// ------
@@ -337,11 +335,9 @@ faces! {
         ///     If the node is running, hosts replicas or is a voter.
         /// BrokerIdNotRegisteredError
         ///     If the node does not exist.
-        #[pyo3(signature = (broker=None, *, node=None))]
-        fn unregister(&self, py, broker: Option<NodeId>, node: Option<NodeId>) -> Call {
-            let node = either!(required broker, node)?;
+        fn unregister(&self, py, broker: NodeId) -> Call {
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { admin.unregister(node).await }, nothing))
+            Ok(Call::new(async move { admin.unregister(broker).await }, nothing))
         }
     }
     plain {}

@@ -6,7 +6,7 @@ use strandline_client::queue::redrive;
 use strandline_config::ConfigScope;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces};
-use strandline_python_runtime::{arg, either, errors, spelling, types};
+use strandline_python_runtime::{arg, errors, types};
 
 use crate::clients::admin::{Admin, AdminState, AsyncAdmin};
 
@@ -19,8 +19,6 @@ faces! {
         /// ----------
         /// group_id : str
         ///     ID of the queue's share group.
-        /// group : str, optional
-        ///     Alias for `group_id`.
         ///
         /// Returns
         /// -------
@@ -31,11 +29,9 @@ faces! {
         /// ------
         /// GroupIdNotFoundError
         ///     If the share group does not exist.
-        #[pyo3(signature = (group_id=None, *, group=None))]
-        fn count_jobs(&self, py, group_id: Option<String>, group: Option<String>) -> Call {
-            let group = either!(required group_id, group)?;
+        fn count_jobs(&self, py, group_id: String) -> Call {
             let admin = self.source()?.owned_admin()?;
-            Ok(Call::new(async move { admin.share_group_jobs(&group).await }, |py, found| {
+            Ok(Call::new(async move { admin.share_group_jobs(&group_id).await }, |py, found| {
                 let result = types::by_partition(py, &found, |jobs| {
                     let fields = (jobs.start, jobs.lag, jobs.waiting(), jobs.locked, jobs.given_up);
                     names::types::QueueMessageCounts.call(py, fields)
@@ -56,26 +52,15 @@ faces! {
         ///     Group that failed to process the records.
         /// dead_letter : str or Topic
         ///     Dead-letter topic to read from.
-        /// group : str, optional
-        ///     Alias for `group_id`.
         ///
         /// Returns
         /// -------
         /// RedriveResult
         ///     The number of records sent and skipped.
-        #[pyo3(signature = (group_id=None, dead_letter=None, *, group=None))]
-        fn redrive(
-            &self,
-            py,
-            group_id: Option<String>,
-            #[pyo3(from_py_with = arg::dead_letter)] dead_letter: Option<String>,
-            group: Option<String>,
-        ) -> Call {
-            let group = either!(required group_id, group)?;
-            let dead_letter = spelling::required("dead_letter", dead_letter)?;
+        fn redrive(&self, py, group_id: String, #[pyo3(from_py_with = arg::dead_letter)] dead_letter: String) -> Call {
             let source = self.source()?;
 
-            let id = redrive::progress_group(&group);
+            let id = redrive::progress_group(&group_id);
             let overrides = [&redrive::CONSUMER[..], &[("group.id", id.as_str())]].concat();
             let values = source.values(py, ConfigScope::Consumer, None, None, &overrides)?;
             let mut consumer = redrive::consumer(source.connector()?, &values).map_err(errors::client)?;
@@ -84,7 +69,7 @@ faces! {
             let producer = Producer::new(source.connector()?, &values).map_err(errors::client)?;
 
             let admin = source.owned_admin()?;
-            let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group, &dead_letter).await };
+            let sending = async move { redrive::redrive(&admin, &mut consumer, &producer, &group_id, &dead_letter).await };
             Ok(Call::new(sending, |py, done| {
                 Ok(names::types::RedriveResult.call(py, (done.sent, done.skipped))?.unbind())
             }))

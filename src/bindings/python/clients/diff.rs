@@ -68,5 +68,5 @@ pub(crate) fn diff<'py>(
         DiffError::Scan(error) => errors::scan(error),
         DiffError::Arrow(error) => pyo3::exceptions::PyValueError::new_err(error.to_string()),
     })?;
-    names::differences::Differences.call(py, (NativeBatch::new(table), printed_rows))
+    names::results::Differences.call(py, (NativeBatch::new(table), printed_rows))
 }

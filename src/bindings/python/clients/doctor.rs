@@ -5,9 +5,9 @@ use std::sync::Arc;
 use pyo3::prelude::*;
 use strandline_admin::doctor::{DiagnosisScope, examine};
 use strandline_python_names as names;
+use strandline_python_runtime::arg;
 use strandline_python_runtime::call::Call;
 use strandline_python_runtime::coroutine::Coroutine;
-use strandline_python_runtime::{arg, either};
 use strandline_python_source::ClusterSource;
 
 use crate::clients::admin::{Admin, AsyncAdmin};
@@ -40,22 +40,19 @@ impl Admin {
     ///     Also check that this topic exists and contains records, and look for open transactions.
     /// group_id : str, optional
     ///     Also check this consumer group's members, offsets, lag and subscribed topics.
-    /// group : str, optional
-    ///     Alias for `group_id`.
     ///
     /// Returns
     /// -------
     /// Diagnosis
     ///     The findings, most severe first. Its `ok` property is `False` if a problem was found.
-    #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
+    #[pyo3(signature = (topic=None, group_id=None))]
     fn doctor(
         &self,
         py: Python<'_>,
         #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         group_id: Option<String>,
-        group: Option<String>,
     ) -> PyResult<Py<PyAny>> {
-        examination(self.0.source()?, topic, either!(group_id, group)?)?.wait(py)
+        examination(self.0.source()?, topic, group_id)?.wait(py)
     }
 }
 
@@ -72,20 +69,17 @@ impl AsyncAdmin {
     ///     Also check that this topic exists and contains records, and look for open transactions.
     /// group_id : str, optional
     ///     Also check this consumer group's members, offsets, lag and subscribed topics.
-    /// group : str, optional
-    ///     Alias for `group_id`.
     ///
     /// Returns
     /// -------
     /// Diagnosis
     ///     The findings, most severe first. Its `ok` property is `False` if a problem was found.
-    #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
+    #[pyo3(signature = (topic=None, group_id=None))]
     fn doctor(
         slf: &Bound<'_, Self>,
         #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
         group_id: Option<String>,
-        group: Option<String>,
     ) -> PyResult<Coroutine> {
-        Ok(examination(slf.get().0.source()?, topic, either!(group_id, group)?)?.later("AsyncAdmin.doctor", slf))
+        Ok(examination(slf.get().0.source()?, topic, group_id)?.later("AsyncAdmin.doctor", slf))
     }
 }

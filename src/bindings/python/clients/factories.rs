@@ -42,8 +42,6 @@ macro_rules! creates_clients {
             /// exist_ok : bool, default False
             ///     Return an existing topic instead of raising an error. Its partition count and configuration are
             ///     neither checked nor changed.
-            /// partitions : int, optional
-            ///     Alias for `num_partitions`.
             /// **configs : ConfigValue
             ///     Topic configuration as keyword arguments, with underscores instead of dots, such as
             ///     `retention_ms=60_000`.
@@ -69,21 +67,20 @@ macro_rules! creates_clients {
             /// ...     topic = cluster.create_topic("flights", num_partitions=4, retention_ms="1d")
             /// ...     topic.num_partitions, topic.configs()["retention.ms"].value
             /// (4, '86400000')
-            #[pyo3(signature = (name, num_partitions=None, replication_factor=None, config=None, *, exist_ok=false, partitions=None, **configs))]
+            #[pyo3(signature = (name, num_partitions=1, replication_factor=None, config=None, *, exist_ok=false, **configs))]
             #[allow(clippy::too_many_arguments)]
             fn create_topic(
                 &self,
                 py: Python<'_>,
                 #[pyo3(from_py_with = arg::topic_name)] name: String,
-                num_partitions: Option<i32>,
+                num_partitions: i32,
                 replication_factor: Option<i16>,
                 config: Option<Config<'_>>,
                 exist_ok: bool,
-                partitions: Option<i32>,
                 configs: Option<&Bound<'_, PyDict>>,
             ) -> PyResult<Py<PyAny>> {
                 let configs = convert::configs(config.as_deref(), configs)?;
-                let topics = [(name, strandline_python_runtime::either!(num_partitions, partitions)?.unwrap_or(1))];
+                let topics = [(name, num_partitions)];
                 new_topics::create_topics(self.source()?, topics, replication_factor, configs, exist_ok, new_topics::ResultShape::Single)?.wait(py)
             }
 
@@ -387,7 +384,7 @@ macro_rules! creates_clients {
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let start = strandline_python_runtime::either!(start, auto_offset_reset)?;
+                let start = strandline_python_runtime::spelling::one_of("start", start, "auto_offset_reset", auto_offset_reset)?;
                 let wanted = queue::QueueSpec {
                     topics: topics.0,
                     group_id,
@@ -461,7 +458,7 @@ macro_rules! creates_clients {
                 config: Option<Config<'py>>,
                 configs: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
-                let start = strandline_python_runtime::either!(start, auto_offset_reset)?;
+                let start = strandline_python_runtime::spelling::one_of("start", start, "auto_offset_reset", auto_offset_reset)?;
                 let wanted = queue::QueueSpec {
                     topics: topics.0,
                     group_id,
@@ -621,8 +618,6 @@ macro_rules! creates_clients {
             ///     Also check that this topic exists and contains records, and look for open transactions.
             /// group_id : str, optional
             ///     Also check this consumer group's members, offsets, lag and subscribed topics.
-            /// group : str, optional
-            ///     Alias for `group_id`.
             ///
             /// Returns
             /// -------
@@ -636,16 +631,14 @@ macro_rules! creates_clients {
             /// ...     _ = cluster.create_topic("flights")
             /// ...     cluster.doctor(topic="flihgts").findings[0].text
             /// 'Topic flihgts does not exist: did you mean flights?'
-            #[pyo3(signature = (topic=None, group_id=None, *, group=None))]
+            #[pyo3(signature = (topic=None, group_id=None))]
             fn doctor(
                 &self,
                 py: Python<'_>,
                 #[pyo3(from_py_with = arg::topic)] topic: Option<String>,
                 group_id: Option<String>,
-                group: Option<String>,
             ) -> PyResult<Py<PyAny>> {
-                let group = strandline_python_runtime::either!(group_id, group)?;
-                doctor::examination(self.source()?, topic, group)?.wait(py)
+                doctor::examination(self.source()?, topic, group_id)?.wait(py)
             }
 
             /// Create an asyncio admin client.

@@ -19,7 +19,7 @@ use strandline_protocol::messages::metadata::{MetadataRequest, MetadataRequestTo
 use strandline_protocol::{ApiKey, ErrorCode, Str};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{ProcessLocal, arg, convert, either, errors, types};
+use strandline_python_runtime::{ProcessLocal, arg, convert, errors, types};
 use strandline_python_scan::origin::TopicOrigin;
 use strandline_python_scan::scan::ScanArguments;
 use strandline_python_scan::scannable;
@@ -213,12 +213,6 @@ impl Topic {
         Ok(self.view(py)?.partitions.len())
     }
 
-    /// Alias for `num_partitions`.
-    #[getter]
-    fn partitions(&self, py: Python<'_>) -> PyResult<usize> {
-        self.num_partitions(py)
-    }
-
     /// The number of replicas per partition.
     #[getter]
     fn replication_factor(&self, py: Python<'_>) -> PyResult<usize> {
@@ -359,6 +353,9 @@ impl Topic {
     ///     duration before now. `"latest"` reads the records written after this call. If you pass a time,
     ///     the stream starts at the first record at or after that time, and returns all subsequent records
     ///     regardless of timestamp.
+    /// end : Position, optional
+    ///     Where to stop (exclusive). The stream then returns the same rows as `scan(start, end)`, and `start`
+    ///     defaults to `"earliest"`. A time cannot be combined with `group_id`.
     /// partitions : int or list of int, optional
     ///     Partitions to read. Defaults to all partitions.
     /// columns : list of str or dict of str to str, optional
@@ -402,7 +399,7 @@ impl Topic {
     /// tombstones : str, optional
     ///     Add a boolean column with this name that is `True` for records with a null value.
     /// strict : bool, default False
-    ///     Raise `OffsetOutOfRangeError` if requested records are missing, instead of warning and skipping them.
+    ///     Also raise `OffsetOutOfRangeError` if a single offset is past the end of the topic.
     /// on_assign : callable, optional
     ///     Called with a list of `TopicPartition` after the group assigns partitions. Callbacks run while
     ///     you read the stream.
@@ -416,15 +413,14 @@ impl Topic {
     /// Returns
     /// -------
     /// Stream
-    ///     An iterator of `pyarrow.RecordBatch`, which is unbounded unless you pass `stop_at_end`.
+    ///     An iterator of `pyarrow.RecordBatch`, which is unbounded unless you pass `end` or `stop_at_end`.
     ///
     /// Raises
     /// ------
     /// UnknownTopicOrPartitionError
     ///     If the topic does not exist or is deleted while streaming.
     /// OffsetOutOfRangeError
-    ///     If retention deletes unread records and the stream is strict or has no group. Other
-    ///     streams log a warning and skip to the first available record.
+    ///     If retention deletes unread records.
     /// ValueError
     ///     If an argument is invalid.
     ///
@@ -441,13 +437,13 @@ impl Topic {
     /// [{'offset': 1, 'key': 'AA'}]
     #[pyo3(
         signature = (
-            start=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
+            start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None, schema=None,
             key_schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, max_wait=None, group_id=None, commit=true,
             stop_at_end=false,
-            isolation_level=None, tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None,
-            key=None, value=None, isolation=None, **unknown
+            isolation_level="read_committed", tombstones=None, strict=false, on_assign=None, on_revoke=None, on_lost=None,
+            **unknown
         ),
-        text_signature = "($self, start='latest', *, partitions=None, columns=None, headers=True, key_format='binary', \
+        text_signature = "($self, start='latest', end=None, *, partitions=None, columns=None, headers=True, key_format='binary', \
             value_format='binary', schema=None, key_schema=None, parse_dates=False, binary='auto', errors='raise', batch_rows=None, \
             max_wait=None, group_id=None, commit=True, stop_at_end=False, isolation_level='read_committed', \
             tombstones=None, strict=False, on_assign=None, on_revoke=None, on_lost=None)"
@@ -457,6 +453,7 @@ impl Topic {
         &self,
         py: Python<'py>,
         start: Option<&Bound<'py, PyAny>>,
+        end: Option<&Bound<'py, PyAny>>,
         #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
         columns: Option<&Bound<'py, PyAny>>,
         headers: bool,
@@ -472,15 +469,12 @@ impl Topic {
         group_id: Option<&str>,
         commit: bool,
         stop_at_end: bool,
-        isolation_level: Option<&str>,
+        isolation_level: &str,
         tombstones: Option<String>,
         strict: bool,
         on_assign: Option<Bound<'py, PyAny>>,
         on_revoke: Option<Bound<'py, PyAny>>,
         on_lost: Option<Bound<'py, PyAny>>,
-        key: Option<&Bound<'py, pyo3::types::PyString>>,
-        value: Option<&Bound<'py, pyo3::types::PyString>>,
-        isolation: Option<&str>,
         unknown: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
         guesses::reject_unknown("Topic", "stream", unknown)?;
@@ -488,11 +482,11 @@ impl Topic {
 
         let given = ScanArguments {
             start,
-            end: None,
+            end,
             partitions,
             columns,
-            key: either!(key_format, key)?,
-            value: either!(value_format, value)?,
+            key: key_format,
+            value: value_format,
             schema,
             key_schema,
             parse_dates,
@@ -500,7 +494,7 @@ impl Topic {
             errors,
             batch_rows,
             limit: None,
-            isolation: either!(isolation_level, isolation)?.unwrap_or("read_committed"),
+            isolation: isolation_level,
             headers,
             read_to_end: false,
             tombstones,

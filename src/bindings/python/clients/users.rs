@@ -10,7 +10,7 @@ use strandline_admin::quotas::QuotaEntity;
 use strandline_python_names as names;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::kinds::Config;
-use strandline_python_runtime::{arg, either, errors, kinds};
+use strandline_python_runtime::{arg, errors, kinds, spelling};
 use strandline_security::Secret;
 use strandline_security::sasl::SaslMechanism;
 
@@ -205,7 +205,7 @@ faces! {
             dry_run: Option<bool>,
             validate_only: Option<bool>,
         ) -> Call {
-            let dry_run = either!(dry_run, validate_only)?.unwrap_or(false);
+            let dry_run = spelling::one_of("dry_run", dry_run, "validate_only", validate_only)?.unwrap_or(false);
             let entity = QuotaEntity { user, client_id, ip };
             if entity == QuotaEntity::default() {
                 return Err(PyTypeError::new_err("specify a quota entity: user=NAME, client_id=ID or ip=ADDRESS"));

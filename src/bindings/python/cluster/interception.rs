@@ -18,7 +18,7 @@ use crate::cluster::request_fault::RequestFault;
 
 const LONGEST_DELAY: Duration = Duration::from_secs(86_400);
 
-/// Returns the rows for `strandline.requests.Requests`, one per partition of each request. A row is a pair of tuples:
+/// Returns the rows for `strandline.Requests`, one per partition of each request. A row is a pair of tuples:
 /// the request's fields and the partition's fields.
 fn rows<'py>(py: Python<'py>, requests: &[RequestLogEntry]) -> PyResult<Bound<'py, PyList>> {
     let rows = PyList::empty(py);
@@ -300,7 +300,7 @@ impl Broker {
         let requests = requests.ok_or_else(|| {
             PyRuntimeError::new_err(format!("broker {id} has recorded no requests: call record_requests() first"))
         })?;
-        names::requests::Requests.call(py, (rows(py, &requests)?,))
+        names::results::Requests.call(py, (rows(py, &requests)?,))
     }
 
     /// Advertise only the API versions supported by an older Apache Kafka release.

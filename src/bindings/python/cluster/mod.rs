@@ -478,7 +478,7 @@ impl Cluster {
         let brokers = self.inner.get()?.brokers.clone();
         let metrics = runtime::wait(py, async move { brokers.local().metrics().await })?;
         let table = metrics_table(&metrics).map_err(|error| PyValueError::new_err(error.to_string()))?;
-        names::metrics::Metrics.call(py, (NativeBatch::new(table),))
+        names::results::Metrics.call(py, (NativeBatch::new(table),))
     }
 
     /// The cluster's clock, which you can advance if the cluster uses `clock="manual"`.

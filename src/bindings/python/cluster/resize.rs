@@ -5,7 +5,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_common::ids::NodeId;
 use strandline_python_runtime::kinds::Config;
-use strandline_python_runtime::{self as runtime, arg, convert, either, errors};
+use strandline_python_runtime::{self as runtime, arg, convert, errors};
 
 use crate::clients::admin_moves::MoveArguments;
 use crate::cluster::broker::Broker;
@@ -130,8 +130,6 @@ impl Cluster {
     /// ----------
     /// broker : int
     ///     Node ID of the broker.
-    /// id : int, optional
-    ///     Alias for `broker`.
     ///
     /// Returns
     /// -------
@@ -142,11 +140,9 @@ impl Cluster {
     /// ------
     /// InvalidRequestError
     ///     If no broker has this ID.
-    #[pyo3(signature = (broker=None, *, id=None))]
-    fn broker(&self, broker: Option<NodeId>, id: Option<NodeId>) -> PyResult<Broker> {
-        let id = either!(required broker, id)?;
+    fn broker(&self, broker: NodeId) -> PyResult<Broker> {
         let brokers = self.running()?;
-        brokers.local().state(id).map_err(errors::local)?;
-        Ok(Broker::new(brokers, id))
+        brokers.local().state(broker).map_err(errors::local)?;
+        Ok(Broker::new(brokers, broker))
     }
 }

@@ -100,7 +100,7 @@ codes! {
     NoCommittedOffset "no-committed-offset" "The group has no committed offset, so `auto.offset.reset` applies."
     LagGrows "lag-grows" "New records are arriving, but the group's committed offsets are not advancing."
     JobsGivenUp "jobs-given-up" "The share group discarded records that were rejected or reached the delivery limit."
-    QueueStalled "queue-stalled" "An unfinished job holds back a share group's partition, which has reached `share.partition.max.record.locks`."
+    QueueStalled "queue-stalled" "An unfinished message holds back a share group's partition, which has reached `share.partition.max.record.locks`."
     JobFailed "job-failed" "A job ended with an error."
     JobLost "job-lost" "A job missed three heartbeats."
     JobRetrying "job-retrying" "A job is retrying after an error."

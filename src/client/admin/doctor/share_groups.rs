@@ -14,7 +14,7 @@ pub(super) fn add_findings(
 ) {
     let id = &group.id;
     if let Err(error) = &group.first_sample.committed {
-        return report.not_checked(&format!("the jobs of share group {id}"), error);
+        return report.not_checked(&format!("the messages of share group {id}"), error);
     }
 
     let mut topics = Vec::new();
@@ -40,9 +40,9 @@ pub(super) fn add_findings(
     }
 
     let topics = truncated_list(topics);
-    let pending = counted(usize::try_from(lag).unwrap_or(0), "job");
+    let pending = counted(usize::try_from(lag).unwrap_or(0), "message");
     if lag == 0 {
-        report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
+        report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no messages left in {topics}."));
     } else if described.members.is_empty() {
         let text = format!(
             "Share group {id} has no members and {pending} pending in {topics}: start a worker, or find out why it \
@@ -65,14 +65,14 @@ pub(super) fn add_findings(
         let text = format!(
             "Share group {id} has discarded {} since the brokers started: if it has a dead-letter topic, `strandline \
              groups redrive {id} --from TOPIC` requeues them.",
-            counted(usize::try_from(given_up).unwrap_or(0), "job")
+            counted(usize::try_from(given_up).unwrap_or(0), "message")
         );
         report.warning(DiagnosticCode::JobsGivenUp, text);
     }
     add_stalls(diagnostics, id, report);
 }
 
-/// Adds one finding about the partitions that wait for an unfinished job.
+/// Adds one finding about the partitions that wait for an unfinished message.
 fn add_stalls(diagnostics: &ClusterDiagnostics, id: &str, report: &mut DiagnosticReport) {
     let stalls = match &diagnostics.stalls {
         Some(Ok(stalls)) => stalls,

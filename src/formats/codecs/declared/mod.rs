@@ -119,12 +119,8 @@ fn custom_import(source: &str) -> Option<String> {
     paths.find(|path| well_known::text(path).is_none())
 }
 
-/// Implements [`DeclaredSchema::ambiguity_warning`].
-pub(crate) fn ambiguity_warning(
-    parsed: &ParsedSchema,
-    declaration: &Declaration,
-    how_to_choose: &str,
-) -> Option<String> {
+/// Implements [`DeclaredSchema::ambiguity`].
+pub(crate) fn ambiguity(parsed: &ParsedSchema, declaration: &Declaration, how_to_choose: &str) -> Option<String> {
     let ParsedSchema::Protobuf(schema) = parsed else { return None };
     let is_generated = declaration.defaults.is_some();
     if declaration.message.is_some() || is_generated {
@@ -132,12 +128,9 @@ pub(crate) fn ambiguity_warning(
     }
 
     let candidates = schema.record_candidates();
-    let (first, others) = candidates.split_first().filter(|(_, others)| !others.is_empty())?;
-    Some(format!(
-        "using {first}, the first message in the .proto source, which also declares {}: choose a message with \
-         {how_to_choose}",
-        listed(others)
-    ))
+    (candidates.len() > 1).then(|| {
+        format!("the .proto source declares the messages {}: choose one with {how_to_choose}", listed(&candidates))
+    })
 }
 
 /// Joins the first few names of a list.
@@ -359,10 +352,10 @@ impl DeclaredSchema {
         error
     }
 
-    /// Returns a warning if the schema is `.proto` source whose first message is used by default, although another
-    /// message may be the intended one. `how_to_choose` is the argument that selects a message.
-    pub fn ambiguity_warning(&self, how_to_choose: &str) -> Option<String> {
-        ambiguity_warning(&self.parsed, &self.declaration, how_to_choose)
+    /// Returns an error message if the schema is `.proto` source with several messages that could describe a record.
+    /// `how_to_choose` is the argument that selects a message.
+    pub fn ambiguity(&self, how_to_choose: &str) -> Option<String> {
+        ambiguity(&self.parsed, &self.declaration, how_to_choose)
     }
 
     pub(crate) fn set_id(&self, id: i32) {

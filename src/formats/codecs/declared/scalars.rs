@@ -174,17 +174,13 @@ impl Writer<'_> {
         }
     }
 
-    /// Returns a warning if a number written to a temporal field probably uses another unit or epoch than the field.
-    pub(super) fn time_unit_warning(&self, number: i128, kind: &DataType, field: &str) -> Option<String> {
-        let unit_warning =
-            matches!(kind, DataType::Timestamp(..) | DataType::Date32).then(|| mistaken_unit(number, kind, field));
-        let epoch_warning = || {
-            format!(
-                "field {field} has the number {number}, which is written as days since 1970: spreadsheets count from \
-                 1900, so pass spreadsheet dates in ISO 8601"
-            )
-        };
-        unit_warning.flatten().or_else(|| (self.is_from_json && *kind == DataType::Date32).then(epoch_warning))
+    /// Returns whether a number written to a temporal field probably uses another unit or epoch than the field.
+    fn is_suspicious_time(&self, number: i128, kind: &DataType) -> bool {
+        match kind {
+            DataType::Date32 if self.is_from_json => true,
+            DataType::Timestamp(..) | DataType::Date32 => mistaken_unit(number, kind, "").is_some(),
+            _ => false,
+        }
     }
 
     /// Writes a date, time, timestamp or duration. A naive timestamp is treated as UTC.
@@ -219,7 +215,7 @@ impl Writer<'_> {
                 if self.schema_type == Avro && self.declared.declaration.defaults.is_none()
                     || time_unit == Some(TimeUnit::Millisecond) =>
             {
-                if self.suspicious_time.is_none() && self.time_unit_warning(number, kind, "").is_some() {
+                if self.suspicious_time.is_none() && self.is_suspicious_time(number, kind) {
                     self.suspicious_time = Some(SuspiciousTime { number, written_as: kind.clone() });
                 }
                 number.checked_mul(unit_nanos)?

@@ -8,6 +8,7 @@ mod unions;
 use std::ops::Range;
 
 use arrow_schema::{DataType, TimeUnit};
+use strandline_columns::types::mistaken_unit;
 use strandline_json::raw;
 use strandline_registry::SchemaType::{self, Avro, Json, Protobuf};
 use strandline_registry::protobuf::Scalar;
@@ -100,8 +101,7 @@ pub(super) fn write(
         writer.schema_type = Protobuf;
     }
     let written = writer.value(declared.types.root, datum);
-    writer.warn_about_time_unit(VALUE);
-    written
+    writer.check_time_unit(VALUE).and(written)
 }
 
 /// Encodes a row as an Avro or Protobuf record. `columns` yields the cells for each field. No field may be in a
@@ -182,15 +182,21 @@ impl<'a> Writer<'a> {
         }
     }
 
-    /// Records a warning for `field` if its value was an integer with a suspicious time unit.
+    /// Fails if the value of `field` was an integer that is a plausible time only in another unit. Warns about a number
+    /// of days in JSON text, which may count from another epoch.
     #[inline]
-    fn warn_about_time_unit(&mut self, field: &str) {
-        if let Some(SuspiciousTime { number, written_as }) = self.suspicious_time.take()
-            && !self.warnings.contains_key(field)
-            && let Some(warning) = self.time_unit_warning(number, &written_as, field)
-        {
-            self.warnings.insert(field.to_owned(), warning);
+    fn check_time_unit(&mut self, field: &str) -> EncodeResult {
+        let Some(SuspiciousTime { number, written_as }) = self.suspicious_time.take() else { return Ok(()) };
+        if let Some(problem) = mistaken_unit(number, &written_as, field) {
+            return Err(problem);
         }
+        self.warnings.entry(field.to_owned()).or_insert_with(|| {
+            format!(
+                "field {field} has the number {number}, which is written as days since 1970: spreadsheets count from \
+                 1900, so pass spreadsheet dates in ISO 8601"
+            )
+        });
+        Ok(())
     }
 
     /// Writes a value. For Protobuf, this excludes the tag and the length.
@@ -598,8 +604,7 @@ impl<'a> Writer<'a> {
     /// Writes one of a record's `fields`. `written[first..]` lists the record's fields written so far.
     fn field(&mut self, field: &Field, datum: Datum<'_>, first: usize, fields: &[Field]) -> EncodeResult {
         let written = self.write_converted(field, datum, first, fields);
-        self.warn_about_time_unit(&field.name);
-        written
+        self.check_time_unit(&field.name).and(written)
     }
 
     /// Writes a record field on the general path. `first` is the index in `written_fields` of the record's first field,

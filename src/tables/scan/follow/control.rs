@@ -94,7 +94,25 @@ impl TopicTailReader {
                 "the stream commits offsets automatically, even for aborted transactions: create it with commit=False",
             ));
         }
-        Ok((committer, of_current_topics(&self.consumer.network().view(), self.uncommitted.clone())))
+        Ok((committer, of_current_topics(&self.consumer.network().view(), self.offsets_to_commit())))
+    }
+
+    /// Replaces the highest offsets that may be committed, for a caller that holds back some of the returned rows.
+    pub fn limit_commits(&mut self, limits: BTreeMap<i32, Offset>) {
+        self.commit_limits = limits;
+    }
+
+    /// Returns the offsets after the returned rows, within the commit limits.
+    pub(super) fn offsets_to_commit(&self) -> HashMap<TopicPartition, CommittedOffset> {
+        let mut offsets = self.uncommitted.clone();
+        for (name, pending) in &mut offsets {
+            if let Some(&limit) = self.commit_limits.get(&name.partition)
+                && limit < pending.offset
+            {
+                *pending = CommittedOffset { topic_id: pending.topic_id, ..CommittedOffset::new(limit) };
+            }
+        }
+        offsets
     }
 
     fn topic_partition(&self, partition: i32) -> TopicPartition {

@@ -1,4 +1,4 @@
-//! Stops a [`TopicTailReader`] at fixed end offsets.
+//! Stops a [`TopicTailReader`] at fixed end offsets, or at an end time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -46,14 +46,24 @@ impl TopicTailReader {
         }
     }
 
-    /// Returns the part of a batch that precedes the end offset, if there is any.
-    pub(super) fn before_end(&self, mut batch: FetchedBatch) -> Option<FetchedBatch> {
-        let Some(ends) = &self.end_offsets else { return Some(batch) };
-        let end = *ends.get(&batch.partition().partition)?;
-        if batch.next_offset() <= end {
-            return Some(batch);
+    /// Returns the runs of a batch's rows that precede the end offset, and that are within the time range.
+    pub(super) fn before_end(&self, mut batch: FetchedBatch) -> Vec<FetchedBatch> {
+        let Some(ends) = &self.end_offsets else { return vec![batch] };
+        let Some(&end) = ends.get(&batch.partition().partition) else { return Vec::new() };
+        if batch.next_offset() <= end && self.times.is_none() {
+            return vec![batch];
         }
-        let rows = batch.records().take_while(|record| record.offset < end).count();
-        (rows > 0).then(|| batch.split_to(rows))
+
+        let is_in_range = |timestamp| self.times.is_none_or(|times| times.contains(timestamp));
+        let is_wanted: Vec<bool> =
+            batch.records().map(|record| record.offset < end && is_in_range(record.timestamp)).collect();
+        let mut runs = Vec::new();
+        for run in is_wanted.chunk_by(|first, second| first == second) {
+            let rows = batch.split_to(run.len());
+            if run[0] {
+                runs.push(rows);
+            }
+        }
+        runs
     }
 }

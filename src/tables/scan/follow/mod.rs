@@ -38,8 +38,10 @@ use super::ScanError;
 use super::decode_failures::DecodeWarnings;
 use super::parts::TopicScanSpec;
 use super::paths::FieldPath;
+use super::projection::check_unambiguous;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::schema::{ScanColumn, ScanSchema, UntypedFields};
+use super::time_range::TimeRange;
 use strandline_columns::Inference;
 
 /// The default time to wait for more rows before returning a partial batch.
@@ -69,6 +71,8 @@ pub struct TopicTailReader {
     buffer: FetchedBatchBuffer,
     /// The next offset to commit for each partition with uncommitted progress.
     uncommitted: HashMap<TopicPartition, CommittedOffset>,
+    /// The highest offset that may be committed for each partition that has a limit.
+    commit_limits: BTreeMap<i32, Offset>,
     /// Partitions that the group has assigned, and that have no position yet.
     unpositioned: Vec<TopicPartition>,
     /// Revoked partitions, which the next poll removes.
@@ -86,6 +90,8 @@ pub struct TopicTailReader {
     columns: Option<Vec<(String, String)>>,
     /// The end offset of each partition, if the stream is bounded.
     end_offsets: Option<BTreeMap<i32, Offset>>,
+    /// The timestamps of the rows to return, if the stream ends at a time.
+    times: Option<TimeRange>,
     is_at_end: bool,
     /// Whether the assignment is complete. Only then does an empty assignment mean that there is nothing to read.
     has_assignment: bool,
@@ -121,6 +127,7 @@ impl TopicTailReader {
         Ok(TopicTailReader {
             positions: start_offsets.clone(),
             end_offsets: None,
+            times: Some(spec.times).filter(|times| times.end.is_some()),
             is_at_end: false,
             has_assignment: consumer.config().group_id.is_none(),
             returned_at: None,
@@ -139,6 +146,7 @@ impl TopicTailReader {
             limits: RowBatchLimits { batch_rows: spec.batch_rows.max(1), max_wait },
             buffer: FetchedBatchBuffer::default(),
             uncommitted: HashMap::new(),
+            commit_limits: BTreeMap::new(),
             unpositioned: Vec::new(),
             revoked: Vec::new(),
             events: None,
@@ -274,8 +282,8 @@ impl TopicTailReader {
 
         let now = self.now();
         for batch in batches {
-            if let Some(batch) = self.before_end(batch) {
-                self.buffer.push(batch, now);
+            for rows in self.before_end(batch) {
+                self.buffer.push(rows, now);
             }
         }
         for event in events {
@@ -291,11 +299,11 @@ impl TopicTailReader {
     /// The errors of [`Consumer::commit`].
     pub fn commit(&mut self) -> BoxFuture<'_, Result<(), ScanError>> {
         Box::pin(async move {
-            let uncommitted = self.uncommitted.clone();
-            if !uncommitted.is_empty() || self.consumer.config().group_id.is_none() {
-                self.consumer.commit(Some(uncommitted)).await?;
+            let offsets = self.offsets_to_commit();
+            if !offsets.is_empty() || self.consumer.config().group_id.is_none() {
+                self.consumer.commit(Some(offsets.clone())).await?;
             }
-            self.uncommitted.clear();
+            self.uncommitted.retain(|name, pending| offsets.get(name).is_none_or(|done| done.offset < pending.offset));
             Ok(())
         })
     }
@@ -484,8 +492,8 @@ impl TopicTailReader {
         ClientError::kafka(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context).into()
     }
 
-    /// Infers the JSON columns from the buffered rows. The schema becomes final once any field has a non-null type.
-    fn infer(&mut self) -> Result<(), ScanError> {
+    /// Returns the JSON fields of the buffered rows, after the known fields.
+    fn buffered_json_fields(&self) -> Result<Schema, ScanError> {
         let named = self.scan_schema.json.iter().flat_map(|json| json.fields()).map(|field| field.name().as_str());
         let mut inference = Inference::new(named).parsing_dates(self.scan_schema.date_fields.clone());
         for batch in &self.buffer.batches {
@@ -493,8 +501,12 @@ impl TopicTailReader {
                 self.scan_schema.infer_from_value(&mut inference, value);
             }
         }
-        let json = inference.finish(0, &Fields::empty())?.schema;
+        Ok(inference.finish(0, &Fields::empty())?.schema)
+    }
 
+    /// Infers the JSON columns from the buffered rows. The schema becomes final once any field has a non-null type.
+    fn infer(&mut self) -> Result<(), ScanError> {
+        let json = self.buffered_json_fields()?;
         if self.scan_schema.is_json_list && self.scan_schema.lacks_json_fields(&json) {
             return Ok(());
         }
@@ -507,6 +519,7 @@ impl TopicTailReader {
             self.needs_inference = false;
         }
 
+        check_unambiguous(Some(&json), self.columns.as_deref())?;
         // Selecting the columns again may add the headers column, so keep it only if it was present before.
         let has_headers = self.scan_schema.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
         self.scan_schema =
@@ -530,9 +543,10 @@ impl TopicTailReader {
         }
 
         let mut decoded = self.decode()?;
-        if self.widen(&decoded) {
+        if self.widen(&decoded)? {
             decoded = self.decode()?;
         }
+        decoded.notices.check_no_field_is_omitted(&self.topic)?;
         let DecodedArrowRows { batch: record_batch, error: failed, notices, .. } = decoded;
         if let (0, Some(error)) = (record_batch.num_rows(), failed) {
             return Err(error);

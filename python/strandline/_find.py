@@ -14,12 +14,8 @@ if TYPE_CHECKING:
     from strandline._base.clients import Readable
     from strandline._base.progress import Progress
 
-__all__ = ["Hits"]
 
-
-def _find(
-    client: Readable, text: Any, topics: Any, start: Any, end: Any, limit: Any, progress: Progress | None
-) -> Hits:
+def find(client: Readable, text: Any, topics: Any, start: Any, end: Any, limit: Any, progress: Progress | None) -> Hits:
     """Search the topics of a cluster or a data directory."""
     if not isinstance(text, str):
         if isinstance(text, bool) or not hasattr(text, "__index__"):
