@@ -169,6 +169,13 @@ def seconds(value: float, *, infinite: str = f"over {LIMIT}") -> str:
     return f"{value:.3f}" if value < 0.095 else f"{value:.1f}"
 
 
+def seconds_range(values: Sequence[float]) -> str:
+    """Format the range of some times, as a single figure if both ends look the same."""
+    lowest = seconds(min(values))
+    highest = seconds(max(values))
+    return lowest if lowest == highest else f"{lowest} to {highest}"
+
+
 def comparison(results: Results, fault: str, figure: str, *, infinite: str = f"over {LIMIT}") -> str:
     """Format Kafka's median followed by Strandline's."""
     medians = []
@@ -189,8 +196,7 @@ def election_table(results: Results) -> str:
     for fault in FAILURES:
         for broker, title in BROKER_TITLES.items():
             if values := results.values(broker, fault, "election"):
-                spread = f"{seconds(min(values))} to {seconds(max(values))}"
-                rows.append([FAULTS[fault].title, title, seconds(statistics.median(values)), spread])
+                rows.append([FAULTS[fault].title, title, seconds(statistics.median(values)), seconds_range(values)])
     return table(["Leader fault", "Broker", "Election (s)", "Range"], rows)
 
 
