@@ -7,6 +7,8 @@ theme:
 extra_css: [site.css]
 plugins:
   - search
+  # Includes the repository's changelog, because a page cannot link to a file outside `docs`.
+  - include-markdown
   - mkdocstrings:
       handlers:
         python:
@@ -214,4 +216,5 @@ nav:
       - development/running-benchmarks.md
       - development/capacities.md
       - development/releases.md
+      - Changelog: development/changelog.md
       - development/development.md
