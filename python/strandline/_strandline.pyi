@@ -811,10 +811,12 @@ class _Connected:
             changed groups. Most ``GROUP BY`` queries are incremental without it. The view stops if it detects
             that the groups are not independent.
         every : float, str or timedelta, optional
-            Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
+            Also run a full refresh at this interval. Defaults to 10 seconds if the query depends on the current
+            time, as with `now()` or a sliding `start`.
         start : position, optional
             Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC`
-            inputs ignore this option.
+            inputs ignore this option. By default, the view stops if retention has deleted input records. Pass
+            "earliest" to cover only the records that remain.
         params : list or dict, optional
             Values for the query's `?` or `$name` placeholders.
         partitions : int or list of int, optional
@@ -875,7 +877,7 @@ class _Connected:
         partition_by: str | TimePart | Sequence[str | TimePart] | None = None,
         key: str | Sequence[str] | None = None,
         every: Duration = "1m",
-        start: Position = "earliest",
+        start: Position | None = None,
         errors: Literal["raise", "reject"] = "raise",
         columns: Sequence[str] | Mapping[str, str] | None = None,
         partitions: Numbers | None = None,
@@ -913,8 +915,10 @@ class _Connected:
         every : float, str or timedelta, default "1m"
             The longest time that a change waits before it is written. A topic export writes sooner if about 128
             MB of records accumulate.
-        start : position, default "earliest"
-            Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+        start : position, optional
+            Where the first run starts in a topic: "earliest", "latest", a time, or offsets. By default, it
+            starts at the earliest records, and an export without `key` raises if the target contains another
+            writer's rows.
         errors : {"raise", "reject"}, default "raise"
             Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
         columns : list of str, or dict of str to str, optional
@@ -4867,8 +4871,8 @@ class _Scannable:
         wins. Tombstones delete their key, and records without a key are skipped.
 
         This method reads all keys once, so memory usage grows with the number of distinct keys. Only the
-        latest records are decoded. It warns if retention or compaction has removed records that could
-        affect the result.
+        latest records are decoded. It raises `OffsetOutOfRangeError` if retention or compaction has removed
+        records that could affect the result. Pass `start="earliest"` to use the records that remain.
 
         Parameters
         ----------
@@ -7657,6 +7661,9 @@ class NativeStream:
         """Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
         `timeout` seconds; then there are no rows.
         """
+    @property
+    def ends(self) -> dict[int, int] | None:
+        """The exclusive end offset of each partition, or `None` if the stream has no end."""
     @property
     def is_at_end(self) -> bool:
         """Whether the last read found no rows left, with `stop_at_end`."""

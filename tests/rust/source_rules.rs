@@ -266,7 +266,7 @@ fn logger_list_matches_the_modules_that_log() {
     let logger = |source: &Source| logger_of(&format!("strandline_{}", source.module.join("::").replace('-', "_")));
     let loggers: Vec<String> = SOURCES.iter().filter(|source| logs(source)).map(logger).collect();
     let parts: BTreeSet<&str> = loggers.iter().filter_map(|logger| logger.split("::").nth(1)).collect();
-    assert_eq!(parts, PARTS.iter().copied().chain(["source"]).collect(), "common::log_levels::PARTS");
+    assert_eq!(parts, PARTS.iter().copied().collect(), "common::log_levels::PARTS");
 }
 
 #[test]

@@ -42,14 +42,21 @@ pub fn parse_nanos(text: &str) -> Option<i128> {
     parse_iso(text).and_then(|instant| instant.is_exact.then_some(instant.nanos))
 }
 
-struct ParsedInstant {
+/// A parsed ISO 8601 date or timestamp.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ParsedInstant {
     /// The nanoseconds since 1970, rounded down.
-    nanos: i128,
+    pub nanos: i128,
     /// Whether the rounding lost no digits.
-    is_exact: bool,
+    pub is_exact: bool,
+    /// Whether the text has a time of day.
+    pub has_time: bool,
+    /// Whether the text has a time zone.
+    pub has_zone: bool,
 }
 
-fn parse_iso(text: &str) -> Option<ParsedInstant> {
+/// Parses the formats of [`parse_nanos`], and also returns which parts the text has.
+pub fn parse_iso(text: &str) -> Option<ParsedInstant> {
     let (date, time) = text.split_once(['T', 't', ' ']).unwrap_or((text, ""));
     let field_ranges = match date.as_bytes() {
         [_, _, _, _, b'-', _, _, b'-', _, _] => [0..4, 5..7, 8..10],
@@ -60,12 +67,14 @@ fn parse_iso(text: &str) -> Option<ParsedInstant> {
     let [year, month, day] = field_ranges.map(|range| digits(date.get(range.clone())?, range.len()));
     let day = NaiveDate::from_ymd_opt(year? as i32, month? as u32, day? as u32)?;
 
-    let TimeOfDay { seconds, fraction } = if time.is_empty() { TimeOfDay::default() } else { parse_time(time)? };
+    let TimeOfDay { seconds, fraction, has_zone } =
+        if time.is_empty() { TimeOfDay::default() } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     // Pad or truncate the fraction to nine digits, which makes it a number of nanoseconds.
-    let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + i128::from(digit - b'0'));
-    let is_exact = fraction.trim_end_matches('0').len() <= 9;
-    Some(ParsedInstant { nanos: i128::from(seconds) * NANOS_PER_SECOND + nanos, is_exact })
+    let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'));
+    let is_exact = fraction.bytes().skip(9).all(|digit| digit == b'0');
+    let nanos = i128::from(seconds) * NANOS_PER_SECOND + i128::from(nanos);
+    Some(ParsedInstant { nanos, is_exact, has_time: !time.is_empty(), has_zone })
 }
 
 #[derive(Default)]
@@ -74,6 +83,7 @@ struct TimeOfDay<'a> {
     seconds: i64,
     /// The digits after the decimal separator.
     fraction: &'a str,
+    has_zone: bool,
 }
 
 fn parse_time(text: &str) -> Option<TimeOfDay<'_>> {
@@ -83,7 +93,8 @@ fn parse_time(text: &str) -> Option<TimeOfDay<'_>> {
     while count < parts.len() && rest.starts_with(|letter: char| letter.is_ascii_digit() || letter == ':') {
         let unseparated = if count > 0 { rest.strip_prefix(':').unwrap_or(rest) } else { rest };
         let (part, after) = unseparated.split_at_checked(2)?;
-        let limit = if count == 0 { 24 } else { 60 };
+        // A leap second is read as the first second of the next minute.
+        let limit = [24, 60, 61][count];
         parts[count] = digits(part, 2).filter(|part| *part < limit)?;
         count += 1;
         rest = after;
@@ -101,7 +112,11 @@ fn parse_time(text: &str) -> Option<TimeOfDay<'_>> {
 
     let [hour, minute, second] = parts;
     let offset_minutes = parse_zone(zone.trim_start())?;
-    Some(TimeOfDay { seconds: (hour * 60 + minute - offset_minutes) * 60 + second, fraction })
+    Some(TimeOfDay {
+        seconds: (hour * 60 + minute - offset_minutes) * 60 + second,
+        fraction,
+        has_zone: !zone.is_empty(),
+    })
 }
 
 /// Parses a time zone designator into its offset from UTC, in minutes. An empty designator means UTC.
@@ -116,7 +131,7 @@ fn parse_zone(zone: &str) -> Option<i64> {
     };
     let (hours, minutes) = rest.split_once(':').or_else(|| rest.split_at_checked(2))?;
     let minutes = if minutes.is_empty() { 0 } else { digits(minutes, 2).filter(|minutes| *minutes < 60)? };
-    let hours = digits(hours, 2).filter(|hours| *hours <= 18)?;
+    let hours = digits(hours, 2).filter(|hours| *hours < 24)?;
     Some(sign * (hours * 60 + minutes))
 }
 
@@ -180,8 +195,10 @@ fn parse_billionths(text: &str) -> Option<i128> {
 }
 
 fn digits(text: &str, len: usize) -> Option<i64> {
-    let is_valid = text.len() == len && text.bytes().all(|byte| byte.is_ascii_digit());
-    if is_valid { text.parse().ok() } else { None }
+    if text.len() != len {
+        return None;
+    }
+    text.bytes().try_fold(0, |number, byte| byte.is_ascii_digit().then(|| number * 10 + i64::from(byte - b'0')))
 }
 
 #[cfg(test)]

@@ -1,8 +1,7 @@
 //! Process-wide log levels, which can be changed at runtime.
 //!
 //! A logger is identified by a path, such as `strandline::replica`. Its level is that of the longest configured prefix,
-//! or of `root` if none matches. Users write logger names in their settings, so the names are independent of the crate
-//! layout: [`logger_of`] maps module paths to logger names.
+//! or of `root` if none matches. A logger is named after its module: see [`logger_of`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,63 +21,41 @@ pub const ROOT: &str = "root";
 
 /// The components of this library that emit log messages.
 pub const PARTS: &[&str] = &[
-    "arrow",
+    "admin",
     "broker",
     "bucket",
     "client",
     "cluster",
     "common",
+    "connection",
+    "console",
     "controller",
     "coordinator",
+    "iceberg_sink",
     "log",
+    "mirror",
+    "network",
     "replica",
+    "scan",
     "security",
     "server",
     "snapshot",
+    "store",
     "tiered",
 ];
 
-/// The modules whose logger name differs from their path. The first matching prefix applies.
-const RENAMED: &[(&str, &str)] = &[
-    ("strandline_admin::topic_readiness", "strandline::client::admin::usable"),
-    ("strandline_broker::coordinators::txn_verification", "strandline::broker::coordinators::first_batches"),
-    ("strandline_broker::coordinators::streams_topics", "strandline::broker::coordinators::program_topics"),
-    ("strandline_broker::snapshot", "strandline::broker::cut"),
-    ("strandline_mirror::partition_copy", "strandline::client::mirror::lane"),
-    ("strandline_broker::peers::broker_channel", "strandline::broker::peers::other_brokers"),
-    ("strandline_broker::peers::controller_channel", "strandline::broker::peers::to_controller"),
-    ("strandline_broker::shares::leader", "strandline::broker::shares::led"),
-    ("strandline_broker::tiered::log_start", "strandline::broker::tiered::starting"),
-    ("strandline_client::consumer::idle", "strandline::client::consumer::silence"),
-    ("strandline_client::producer::partitions::responses", "strandline::client::producer::partitions::answers"),
-    ("strandline_controller::handlers", "strandline::controller::answers"),
-    ("strandline_controller::bootstrap", "strandline::controller::founding"),
-    (
-        "strandline_coordinator::transactions::shard::runtime_hooks",
-        "strandline::coordinator::transactions::shard::driven",
-    ),
-    ("strandline_network::connection_errors", "strandline::client::trouble"),
-    ("strandline_security::reloading", "strandline::security::renewed"),
-    ("strandline_admin::doctor", "strandline::client::doctor"),
-    ("strandline_admin", "strandline::client::admin"),
-    ("strandline_mirror", "strandline::client::mirror"),
-    ("strandline_network", "strandline::client"),
-    ("strandline_python_source", "_strandline::source"),
-    ("strandline_scan::store::joined", "strandline::tiered::joined"),
-    ("strandline_scan::store", "strandline::tiered::scan"),
-    ("strandline_scan", "strandline::arrow"),
-    ("strandline_store", "strandline::common::store"),
-    ("strandline_connection", "strandline::client::connection"),
-    ("strandline_console::http", "strandline::common::http"),
-    ("strandline_iceberg_sink::external_catalog", "strandline::broker::tables::outside"),
-    ("strandline_iceberg_sink", "strandline::broker::tables"),
-];
+/// The components that run in a client.
+const CLIENT_PARTS: [&str; 5] = ["admin", "client", "connection", "mirror", "network"];
 
 /// Returns the logger of a `tracing` target: `strandline::replica::fetcher` for `strandline_replica::fetcher`.
 pub fn logger_of(target: &str) -> String {
-    let mut names = RENAMED.iter().chain(&[("strandline_", "strandline::")]);
-    let renamed = names.find_map(|(module, logger)| Some(format!("{logger}{}", target.strip_prefix(module)?)));
-    renamed.unwrap_or_else(|| target.to_owned())
+    target.strip_prefix("strandline_").map_or_else(|| target.to_owned(), |module| format!("strandline::{module}"))
+}
+
+/// Returns whether a `tracing` target belongs to a client.
+pub fn is_client(target: &str) -> bool {
+    logger_of(target).split("::").nth(1).is_some_and(|part| CLIENT_PARTS.contains(&part))
+        && target.starts_with("strandline")
 }
 
 /// Silences openraft's log lines, which duplicate our own. A user's directive for openraft overrides this, because the
@@ -312,14 +289,14 @@ mod tests {
         let lines = || {
             tracing::debug!(target: "strandline_replica::fetcher", node = 1, "a");
             tracing::info!(target: "strandline_server", "b");
-            tracing::info!(target: "strandline_iceberg_sink::fill", "c");
+            tracing::info!(target: "strandline_broker::fill", "c");
             let text = String::from_utf8(std::mem::take(&mut written.0.lock())).unwrap();
             text.lines().map(|line| line.split_once("Z ").unwrap().1.to_owned()).collect::<Vec<_>>()
         };
         let [a, b, c] = [
             "DEBUG strandline::replica::fetcher: a node=1",
             " INFO strandline::server: b",
-            " INFO strandline::broker::tables::fill: c",
+            " INFO strandline::broker::fill: c",
         ];
         with_default(levels.log(written.clone(), false), || {
             assert_eq!((level("strandline::replica"), level("strandline::server")), ("DEBUG", "WARN"));

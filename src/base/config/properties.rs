@@ -6,44 +6,17 @@
 
 use super::error::ConfigError;
 
-/// Parses a properties file in UTF-8 or UTF-16, with or without a byte-order mark. Any other encoding is unknown, so
-/// non-ASCII characters are then allowed only in comments.
+/// Parses a properties file in UTF-8, or in UTF-16 with a byte order mark. Any other encoding is unknown, so non-ASCII
+/// characters are then allowed only in comments.
 pub fn read(bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
+    let (text, _, has_errors) = encoding_rs::UTF_8.decode(bytes);
     // ASCII text in UTF-16 is also valid UTF-8, but contains zero bytes.
-    if let Ok(text) = std::str::from_utf8(bytes)
-        && !text.contains('\0')
-    {
-        return parse(text);
-    }
-    if let Some(text) = utf16(bytes) {
-        return parse(&text);
-    }
-
-    // Decode as Latin-1, which cannot fail, to find non-ASCII bytes outside comments.
-    let text: String = bytes.iter().map(|byte| char::from(*byte)).collect();
-    if let Some(line) = logical_lines(&text).into_iter().find(|line| !line.text.is_ascii()) {
+    let is_unreadable = |line: &LogicalLine| line.text.contains('\0') || (has_errors && !line.text.is_ascii());
+    if let Some(line) = logical_lines(&text).into_iter().find(is_unreadable) {
         let message = "non-ASCII character in an unknown encoding: save the file as UTF-8";
         return Err(ConfigError::Syntax { line: line.number, message: message.to_owned() });
     }
     parse(&text)
-}
-
-/// Decodes a UTF-16 file, which is detected by a byte-order mark or by the zero byte of an initial ASCII character.
-pub fn utf16(bytes: &[u8]) -> Option<String> {
-    let is_little_endian = match bytes {
-        [0xFF, 0xFE, ..] => true,
-        [0xFE, 0xFF, ..] => false,
-        [first, 0, ..] if *first != 0 => true,
-        [0, second, ..] if *second != 0 => false,
-        _ => return None,
-    };
-
-    let unit = |pair: &[u8]| match (pair, is_little_endian) {
-        ([low, high], true) | ([high, low], false) => Some(u16::from_be_bytes([*high, *low])),
-        _ => None,
-    };
-    let units: Vec<u16> = bytes.chunks(2).map(unit).collect::<Option<_>>()?;
-    String::from_utf16(&units).ok()
 }
 
 /// Returns the keys and values of a file in order. If a key occurs twice, the last value applies.

@@ -14,7 +14,6 @@ use strandline_broker::BrokerStartError;
 use strandline_client::ClientError;
 use strandline_cluster::{LocalError, StartError};
 use strandline_config::ConfigError;
-use strandline_log::fs::pinned::DIRECTORY_LOST;
 use strandline_log::{ReadError, StorageError};
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -97,15 +96,6 @@ pub fn client_with_message(error: &ClientError, message: String) -> PyErr {
 /// Creates the exception for an embedded cluster that has failed permanently.
 pub fn cluster_failed(message: String) -> PyErr {
     named(&names::errors::ClusterFailedError, message)
-}
-
-/// Creates the exception for brokers that did not stop cleanly. A broker in a child process reports only a message.
-pub fn unclean_stop(message: String) -> PyErr {
-    if message.contains(DIRECTORY_LOST) {
-        cluster_failed(message)
-    } else {
-        coded(ErrorCode::KAFKA_STORAGE_ERROR, message)
-    }
 }
 
 /// Converts a schema registry error.

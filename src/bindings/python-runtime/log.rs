@@ -10,7 +10,7 @@ use std::thread::ThreadId;
 
 use parking_lot::Mutex;
 use pyo3::prelude::*;
-use strandline_common::log_levels::logger_of;
+use strandline_common::log_levels;
 pub use strandline_network::notices::LogSeverity as Level;
 use strandline_network::notices::describe_event;
 use tracing::level_filters::LevelFilter;
@@ -177,7 +177,7 @@ impl Subscriber for PythonLogSubscriber {
 
     fn event(&self, event: &Event<'_>) {
         let target = event.metadata().target();
-        let is_client = logger_of(target).starts_with("strandline::client") || target.starts_with("strandline_scan");
+        let is_client = log_levels::is_client(target) || target.starts_with("strandline_scan");
         let logger = if is_client { CLIENT_LOGGER } else { BROKER_LOGGER };
         let (level, message) = describe_event(event);
         if !strandline_cluster::is_expected_warning(&message) {

@@ -272,8 +272,8 @@ macro_rules! scannable {
             /// wins. Tombstones delete their key, and records without a key are skipped.
             ///
             /// This method reads all keys once, so memory usage grows with the number of distinct keys. Only the
-            /// latest records are decoded. It warns if retention or compaction has removed records that could
-            /// affect the result.
+            /// latest records are decoded. It raises `OffsetOutOfRangeError` if retention or compaction has removed
+            /// records that could affect the result. Pass `start="earliest"` to use the records that remain.
             ///
             /// Parameters
             /// ----------
@@ -300,7 +300,7 @@ macro_rules! scannable {
             /// [('tea', 4)]
             #[pyo3(
                 signature = (as_of=None, **options),
-                text_signature = "($self, as_of=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, as_of=None, *, start=None, end='latest', partitions=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
                     read_to_end=False, tombstones=None, strict=False, check_crcs=True)"

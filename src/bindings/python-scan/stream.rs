@@ -314,8 +314,10 @@ pub fn make<'py>(
         TopicTailReader::new(consumer, &parts, reads_all_partitions, max_wait, stream_arguments.commit)
             .map_err(errors::scan)?;
 
-    if stream_arguments.stop_at_end || has_end {
-        tail_reader.stop_at(parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
+    let ends: Option<BTreeMap<i32, Offset>> = (stream_arguments.stop_at_end || has_end)
+        .then(|| parts.ranges.iter().map(|range| (range.partition, range.end)).collect());
+    if let Some(ends) = &ends {
+        tail_reader.stop_at(ends.clone());
         let skips_all = has_default_start && member_offsets.is_empty();
         if skips_all && scan.initial_logs().iter().any(|log| log.start < log.end) {
             return Err(PyValueError::new_err(format!(
@@ -351,6 +353,7 @@ pub fn make<'py>(
         inner: ProcessLocal::new("stream", inner),
         topic: topic.to_owned(),
         group_id: group_id.map(ToOwned::to_owned),
+        ends,
     };
     names::stream::Stream.call(py, (native, stream_arguments.callbacks))
 }
@@ -404,6 +407,7 @@ pub struct NativeStream {
     inner: ProcessLocal<Arc<Inner>>,
     topic: String,
     group_id: Option<String>,
+    ends: Option<BTreeMap<i32, Offset>>,
 }
 
 #[pymethods]
@@ -431,6 +435,12 @@ impl NativeStream {
     #[getter]
     fn positions(&self) -> PyResult<BTreeMap<i32, Offset>> {
         Ok(self.inner.get()?.positions.lock().clone())
+    }
+
+    /// The exclusive end offset of each partition, or `None` if the stream has no end.
+    #[getter]
+    fn ends(&self) -> Option<BTreeMap<i32, Offset>> {
+        self.ends.clone()
     }
 
     /// Whether the last read found no rows left, with `stop_at_end`.

@@ -10,20 +10,41 @@ use pyo3::prelude::*;
 use strandline_cluster::temporary::TemporaryDir;
 use strandline_cluster::{ClusterAccess, LocalCluster};
 use strandline_common::ids::NodeId;
+use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
-use strandline_python_runtime::{Close, CloseFuture};
+use strandline_python_runtime::{Close, CloseFuture, errors};
 
 use crate::store_keys;
 use crate::time::ClusterTime;
 
 /// A broker failed while it ran or stopped, or its temporary data could not be removed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct UncleanStopError(pub String);
+#[error("{message}")]
+pub struct UncleanStopError {
+    message: String,
+    /// Whether a broker's data directory was moved, replaced or deleted.
+    is_directory_lost: bool,
+}
+
+impl UncleanStopError {
+    pub(crate) fn new(message: String, local: &LocalCluster) -> UncleanStopError {
+        UncleanStopError { message, is_directory_lost: local.has_lost_directory() }
+    }
+}
+
+impl From<UncleanStopError> for PyErr {
+    fn from(error: UncleanStopError) -> PyErr {
+        if error.is_directory_lost {
+            errors::cluster_failed(error.message)
+        } else {
+            errors::coded(ErrorCode::KAFKA_STORAGE_ERROR, error.message)
+        }
+    }
+}
 
 impl From<String> for UncleanStopError {
     fn from(message: String) -> UncleanStopError {
-        UncleanStopError(message)
+        UncleanStopError { message, is_directory_lost: false }
     }
 }
 
@@ -156,6 +177,7 @@ impl LocalBrokers {
     /// Stops the brokers, then deletes the temporary data directory, if any.
     pub async fn stop(local: Arc<LocalCluster>, temporary: Option<TemporaryData>) -> Result<(), UncleanStopError> {
         let failure = local.failure().or_else(|| local.panic_cause());
+        let was_directory_lost = local.has_lost_directory();
         // A temporary fork also deletes what it wrote to the object store.
         let stopped = if temporary.as_ref().is_some_and(|temporary| temporary.is_fork) {
             local.discard().await
@@ -168,9 +190,10 @@ impl LocalBrokers {
         let deleted =
             tokio::task::spawn_blocking(move || temporary.map_or(Ok(()), |temporary| temporary.dir.close())).await;
         // Return this error only now, so that the directory is deleted even after an unclean stop.
-        stopped?;
+        let is_directory_lost = was_directory_lost || local.has_lost_directory();
+        stopped.map_err(|message| UncleanStopError { message, is_directory_lost })?;
         let deleted = deleted.map_err(|error| error.to_string())?;
-        deleted.map_err(|error| UncleanStopError(format!("could not remove the temporary data directory: {error}")))
+        deleted.map_err(|error| format!("could not remove the temporary data directory: {error}").into())
     }
 
     /// Marks the cluster as closed. The first call returns the arguments for [`LocalBrokers::stop`], and later calls

@@ -71,7 +71,7 @@ impl ClusterSource {
             && let Some(brokers) = &self.brokers
             && let Some(failure) = brokers.local.failure()
         {
-            return Err(UncleanStopError(failure));
+            return Err(UncleanStopError::new(failure, &brokers.local));
         }
         Ok(())
     }

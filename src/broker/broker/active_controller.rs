@@ -198,19 +198,16 @@ impl ActiveController {
     }
 
     /// Records the log ends from a broker's heartbeat, and elects the replica with the longest log for each partition
-    /// that needs recovery. `ends` is `None` if the broker runs an older release.
-    pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Option<Vec<ReportedReplicaLogEnd>>) {
+    /// that needs recovery.
+    pub(super) async fn recover_partitions(&self, broker: (NodeId, i64), ends: Vec<ReportedReplicaLogEnd>) {
         let now = self.node.socket_clock.monotonic();
         let log_ends = self.log_ends.clone();
         let (id, epoch) = broker;
-        self.metadata.read(|image| log_ends.lock().report(image, id, epoch, ends.as_deref().unwrap_or_default(), now));
+        self.metadata.read(|image| log_ends.lock().report(image, id, epoch, &ends, now));
 
         // A replica with a longer log may still be starting, and its records are lost if the election does not wait.
         let max_wait = BrokerTimers::conservative(&self.node.values()).session_timeout;
-        let elect = move |image: &MetadataImage| match ends {
-            Some(_) => log_ends.lock().elect(image, id, max_wait, now),
-            None => plan::elect_last_leader(image, id),
-        };
+        let elect = move |image: &MetadataImage| log_ends.lock().elect(image, id, max_wait, now);
         // Most heartbeats elect nothing, so they need not queue behind other metadata changes.
         if self.metadata.read(|image| elect(image).is_empty()) {
             return;

@@ -15,7 +15,7 @@ pub(crate) struct BrokerTimers {
 }
 
 impl BrokerTimers {
-    /// Apache Kafka's defaults, which brokers of earlier releases use too.
+    /// Apache Kafka's defaults.
     const KAFKA: BrokerTimers =
         BrokerTimers { heartbeat_interval: Duration::from_secs(2), session_timeout: Duration::from_secs(9) };
 

@@ -3,8 +3,8 @@
 //! The node joins the leader (`discovery`) and polls it for calls (`relay`). While the leader is silent, the node looks
 //! for a successor without abandoning its fetch, which may be transferring a snapshot.
 //!
-//! A leader running an earlier release can only push. In that case the node asks the code that embeds the controller to
-//! open a *fallback listener*, and rejoins with that address.
+//! A leader pushes entries to its voters. A former controller that is still a voter therefore asks the code that embeds
+//! it to open a *fallback listener*, and rejoins with that address.
 
 use std::sync::{Arc, Weak};
 
@@ -24,7 +24,7 @@ use super::transport::VERSION;
 use super::types::QuorumNode;
 use super::{Controller, ControllerCore};
 
-/// The listener that a fetching node opens for a leader that can only push.
+/// The listener that a fetching node opens while it is still a voter.
 #[derive(Debug, Default)]
 pub(super) struct FallbackListener {
     needed: Notify,
@@ -48,7 +48,7 @@ pub(super) async fn follow_leaders(core: Arc<ControllerCore>, controller: Weak<C
         core.peers.record_address(leader.id, &leader.host, leader.port);
         core.set_reported_leader(Some(leader.clone()));
 
-        // A leader that does not accept fetches pushes entries instead, so this node needs a listener.
+        // The leader does not accept fetches from a voter, so this node then needs a listener.
         let following = async {
             if accepts_fetch {
                 core.fetch_from(&leader, &controller).await;
@@ -145,7 +145,7 @@ impl ControllerCore {
 }
 
 impl Controller {
-    /// Waits until this fetching node needs a controller listener, because its leader can only push.
+    /// Waits until this fetching node needs a controller listener, because it is still a voter.
     pub async fn fallback_listener_needed(&self) {
         self.core.peers.fallback_listener.needed.notified().await;
     }

@@ -3,7 +3,7 @@
 
 use std::fmt::{self, Write};
 
-use strandline_common::log_levels::logger_of;
+use strandline_common::log_levels;
 use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
@@ -32,7 +32,7 @@ impl WarningLogSubscriber {
 
 impl Subscriber for WarningLogSubscriber {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        *metadata.level() <= Level::WARN && logger_of(metadata.target()).starts_with("strandline::client")
+        *metadata.level() <= Level::WARN && log_levels::is_client(metadata.target())
     }
 
     fn max_level_hint(&self) -> Option<LevelFilter> {

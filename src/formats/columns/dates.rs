@@ -8,14 +8,8 @@
 //!
 //! Timestamps use microsecond precision, or nanosecond precision if any string requires it.
 
-use std::sync::LazyLock;
-
-use arrow_array::timezone::Tz;
 use arrow_schema::{DataType, TimeUnit};
-
-use crate::moment;
-
-static UTC: LazyLock<Option<Tz>> = LazyLock::new(|| "+00:00".parse().ok());
+use strandline_common::datetime;
 
 /// A summary of the date and time formats seen in one field's strings.
 #[derive(Debug, Default)]
@@ -56,19 +50,14 @@ impl Dates {
     /// neither, or if no time unit can represent all strings so far.
     fn add(&mut self, string: &[u8]) -> Option<()> {
         let text = strandline_json::raw::string(string)?;
-        let rest = after(text.as_bytes(), b"9999-99-99")?;
-        if let [separator, time @ ..] = rest {
-            if !matches!(separator, b'T' | b' ') {
-                return None;
-            }
-            let zone = after_time(time)?;
-            self.has_time = true;
-            self.has_zone |= !zone.is_empty();
-            is_zone(zone).then_some(())?;
-        }
-        let fits = |unit| UTC.as_ref().and_then(|utc| moment::timestamp(&text, unit, utc)).is_some();
-        self.exceeds_micros |= !fits(TimeUnit::Microsecond);
-        self.exceeds_nanos |= !fits(TimeUnit::Nanosecond);
+        // Without dashes, a string of digits is more likely to be an ID.
+        let has_dashes = text.as_bytes().get(4) == Some(&b'-');
+        let instant = datetime::parse_iso(&text).filter(|instant| has_dashes && instant.is_exact)?;
+
+        self.has_time |= instant.has_time;
+        self.has_zone |= instant.has_zone;
+        self.exceeds_micros |= instant.nanos % 1_000 != 0;
+        self.exceeds_nanos |= i64::try_from(instant.nanos).is_err();
         self.has_date = true;
         (!self.exceeds_micros || !self.exceeds_nanos).then_some(())
     }
@@ -81,37 +70,5 @@ impl Dates {
         let unit = if self.exceeds_micros { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
         let zone = self.has_zone.then(|| "UTC".into());
         Some(if self.has_time { DataType::Timestamp(unit, zone) } else { DataType::Date32 })
-    }
-}
-
-/// Strips a prefix that matches `pattern`, and returns the rest. Each digit in the pattern is the highest digit allowed
-/// at that position.
-fn after<'a>(text: &'a [u8], pattern: &[u8]) -> Option<&'a [u8]> {
-    let (start, rest) = text.split_at_checked(pattern.len())?;
-    let is_match = |(actual, wanted): (&u8, &u8)| match wanted {
-        b'0'..=b'9' => (b'0'..=*wanted).contains(actual),
-        _ => actual == wanted,
-    };
-    start.iter().zip(pattern).all(is_match).then_some(rest)
-}
-
-/// Strips a leading time of day, and returns the rest. Seconds and fractional seconds are optional.
-fn after_time(text: &[u8]) -> Option<&[u8]> {
-    let rest = after(text, b"29:59")?;
-    let Some(rest) = after(rest, b":59") else { return Some(rest) };
-    let Some(rest) = after(rest, b".9") else { return Some(rest) };
-    let digits = rest.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    Some(&rest[digits..])
-}
-
-/// Returns whether `text` is empty, `Z`, or a UTC offset.
-fn is_zone(text: &[u8]) -> bool {
-    let patterns: [&[u8]; 3] = [b"29:59", b"2959", b"29"];
-    match text {
-        [] | [b'Z'] => true,
-        [b'+' | b'-', offset @ ..] => {
-            patterns.iter().any(|pattern| after(offset, pattern).is_some_and(<[u8]>::is_empty))
-        }
-        _ => false,
     }
 }

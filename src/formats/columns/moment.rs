@@ -3,8 +3,7 @@
 //! Each function returns `None` for an invalid string, or for a value that the target unit cannot represent exactly. A
 //! time without a zone is interpreted as UTC, regardless of the column's time zone.
 
-use arrow_array::timezone::Tz;
-use arrow_cast::parse::{string_to_datetime, string_to_time_nanoseconds};
+use arrow_cast::parse::string_to_time_nanoseconds;
 use arrow_schema::TimeUnit;
 use strandline_common::datetime;
 
@@ -23,18 +22,6 @@ fn convert_exact(number: i128, unit: i128) -> Option<i64> {
     if number % unit == 0 { i64::try_from(number / unit).ok() } else { None }
 }
 
-/// Parses a timestamp as nanoseconds since the Unix epoch.
-fn moment(text: &str, utc: &Tz) -> Option<i128> {
-    match string_to_datetime(utc, text) {
-        Ok(moment) if has_at_most_nanosecond_precision(text) => {
-            Some(i128::from(moment.timestamp()) * NANOS + i128::from(moment.timestamp_subsec_nanos()))
-        }
-        Ok(_) => None,
-        // Arrow's parser requires seconds, so fall back to a parser that does not.
-        Err(_) => datetime::parse_nanos(text),
-    }
-}
-
 /// Returns whether a time has at most nanosecond precision. Arrow's parser would silently drop further digits.
 fn has_at_most_nanosecond_precision(text: &str) -> bool {
     let Some((_, decimals)) = text.split_once('.') else { return true };
@@ -42,13 +29,13 @@ fn has_at_most_nanosecond_precision(text: &str) -> bool {
 }
 
 /// Parses a timestamp like `2013-01-01T05:00:00Z`.
-pub(crate) fn timestamp(text: &str, unit: TimeUnit, utc: &Tz) -> Option<i64> {
-    convert_exact(moment(text, utc)?, nanos(unit))
+pub(crate) fn timestamp(text: &str, unit: TimeUnit) -> Option<i64> {
+    convert_exact(datetime::parse_nanos(text)?, nanos(unit))
 }
 
 /// Parses a date as days since 1970; returns `None` if it has a time of day.
-pub(crate) fn days(text: &str, utc: &Tz) -> Option<i32> {
-    convert_exact(moment(text, utc)?, 86_400 * NANOS)?.try_into().ok()
+pub(crate) fn days(text: &str) -> Option<i32> {
+    convert_exact(datetime::parse_nanos(text)?, 86_400 * NANOS)?.try_into().ok()
 }
 
 /// Parses a time of day like `05:15:00.5`.
@@ -72,7 +59,6 @@ mod tests {
 
     #[test]
     fn parsers_reject_times_that_the_unit_cannot_represent() {
-        let utc: Tz = "+00:00".parse().unwrap();
         for (text, unit, moment) in [
             ("2013-01-01T05:00:00Z", TimeUnit::Second, Some(1_357_016_400)),
             ("2013-01-01T06:00:00+01:00", TimeUnit::Second, Some(1_357_016_400)),
@@ -86,9 +72,9 @@ mod tests {
             ("01/02/2013", TimeUnit::Second, None),
             ("9999-01-01", TimeUnit::Nanosecond, None),
         ] {
-            assert_eq!(timestamp(text, unit, &utc), moment, "{text}");
+            assert_eq!(timestamp(text, unit), moment, "{text}");
         }
-        assert_eq!((days("1970-01-03", &utc), days("1970-01-03T05:00:00", &utc)), (Some(2), None));
+        assert_eq!((days("1970-01-03"), days("1970-01-03T05:00:00")), (Some(2), None));
         assert_eq!(time_of_day("05:15:00.5", TimeUnit::Millisecond), Some(18_900_500));
         assert_eq!(time_of_day("05:15:00.5", TimeUnit::Second), None);
         assert_eq!(time_of_day("05:15", TimeUnit::Second), Some(18_900));

@@ -1,7 +1,6 @@
 //! Parses numbers, dates, times and binary values from JSON, rejecting values that the column type cannot represent.
 
 use arrow_array::ArrowPrimitiveType;
-use arrow_array::timezone::Tz;
 use arrow_array::types::Float16Type;
 use arrow_buffer::i256;
 use arrow_schema::{DataType, TimeUnit};
@@ -61,7 +60,6 @@ impl Parse {
 pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
     use DataType::*;
     let bits = 8 * kind.primitive_width()?.min(8);
-    let utc = "+00:00".parse::<Tz>().ok()?;
 
     let (mut min, mut max) = if kind.is_unsigned_integer() {
         (0, (1i128 << bits) - 1)
@@ -99,9 +97,9 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
                 move |text: &[u8]| i256::from_string(&NumberParts::parse(text)?.scaled(scale.into(), digits.into())?);
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
-        Timestamp(unit, _) => Parse::new(parse_epoch_number, move |text| moment::timestamp(text, unit, &utc)),
-        Date32 => Parse::new(parse_epoch_number, move |text| moment::days(text, &utc)),
-        Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond, &utc)),
+        Timestamp(unit, _) => Parse::new(parse_epoch_number, move |text| moment::timestamp(text, unit)),
+        Date32 => Parse::new(parse_epoch_number, move |text| moment::days(text)),
+        Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond)),
         Time32(unit) | Time64(unit) => Parse::new(integer, move |text| moment::time_of_day(text, unit)),
         Duration(unit) => Parse::new(integer, move |text| moment::duration(text, unit)),
         _ => return None,

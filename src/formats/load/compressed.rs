@@ -1,5 +1,4 @@
-//! Streaming decompression of input files: gzip, zstd, and zip archives that contain a single file. Other compressed
-//! and binary formats are detected by their magic bytes, and rejected with an error that names the format.
+//! Streaming decompression of input files: gzip, zstd, and zip archives that contain a single file.
 
 use std::fs::File;
 use std::io::{self, BufReader, Error, ErrorKind, Read, Seek};
@@ -11,7 +10,7 @@ use zip::result::ZipError;
 use super::InputError;
 
 /// The number of leading bytes used to detect a file's format.
-const MAGIC_PREFIX_BYTES: usize = 512;
+const MAGIC_PREFIX_BYTES: u64 = 4;
 
 /// A file that can be read several times.
 #[derive(Debug)]
@@ -29,34 +28,6 @@ enum Packing {
     Zstd,
     /// The archive, and the index of its only file.
     Zip(ZipArchive<File>, usize),
-}
-
-/// Unsupported binary formats: their magic bytes, and an error message with advice.
-const BINARY_FORMATS: [(&[u8], &str); 13] = [
-    (b"\xFD7zXZ\0", "it is compressed with xz: decompress it with unxz"),
-    (b"\x04\x22\x4D\x18", "it is compressed with lz4: decompress it with lz4 -d"),
-    (b"\xFF\x06\0\0sNaPpY", "it is compressed with snappy: decompress it first"),
-    (b"\x1F\x9D", "it is compressed with compress: decompress it with uncompress"),
-    (b"7z\xBC\xAF\x27\x1C", "it is a 7z archive: unpack it first"),
-    (b"Rar!\x1A", "it is a RAR archive: unpack it first"),
-    (b"\xD0\xCF\x11\xE0\xA1\xB1\x1A\xE1", "it is a legacy Excel workbook: save it as CSV"),
-    (b"%PDF-", "it is a PDF: only text tables can be loaded"),
-    (b"SQLite format 3\0", "it is an SQLite database: export the table as CSV"),
-    (b"Obj\x01", "it is an Avro file: convert it to JSON lines or Parquet"),
-    (b"PAR1\x15", "it is a Parquet file: use --format parquet"),
-    (b"ARROW1\0\0", "it is an Arrow file: use --format arrow"),
-    (b"\xFF\xFF\xFF\xFF", "it is an Arrow stream: use --format arrow"),
-];
-
-/// Returns an error message if the leading bytes identify a binary format.
-fn binary_format_error(beginning: &[u8]) -> Option<&'static str> {
-    if beginning.get(257..262) == Some(b"ustar") {
-        return Some("it is a tar archive: unpack it with tar -xf");
-    }
-    if let [b'B', b'Z', b'h', b'1'..=b'9', b'1', b'A', b'Y', ..] = beginning {
-        return Some("it is compressed with bzip2: decompress it with bunzip2");
-    }
-    BINARY_FORMATS.iter().find(|(magic, _)| beginning.starts_with(magic)).map(|(_, message)| *message)
 }
 
 impl InputFile {
@@ -82,9 +53,7 @@ impl InputFile {
             [b'P', b'K', 3 | 5, 4 | 6, ..] => {
                 let mut archive = ZipArchive::new(file.try_clone().map_err(to_message)?).map_err(unreadable)?;
                 let ZipEntry { index, name } = only_entry(&mut archive)?;
-                let has_extra_entries = archive.offset() > 0
-                    || count_zip_entries(&file, archive.central_directory_start()).map_err(to_message)? > archive.len();
-                if has_extra_entries {
+                if archive.offset() > 0 || archive.has_duplicate_names() {
                     return Err(InputError(
                         "it contains multiple zip archives or duplicate file names: unpack it first".to_owned(),
                     ));
@@ -104,16 +73,6 @@ impl InputFile {
     /// Returns whether the file is compressed or archived.
     pub fn is_packed(&self) -> bool {
         !matches!(self.packing, Packing::None)
-    }
-
-    /// Checks that the decompressed content is not in a known binary format.
-    ///
-    /// # Errors
-    /// Returns a message that names the format and suggests a fix.
-    pub fn check_text(&mut self) -> Result<(), InputError> {
-        let beginning = beginning_of(&mut self.read().map_err(|error| error.to_string())?);
-        binary_format_error(&beginning.map_err(|error| error.to_string())?)
-            .map_or(Ok(()), |message| Err(InputError(message.to_owned())))
     }
 
     /// Returns a reader over the decompressed content, from the start.
@@ -150,12 +109,8 @@ impl InputFile {
 
 fn beginning(file: &mut File) -> io::Result<Vec<u8>> {
     file.rewind()?;
-    beginning_of(file)
-}
-
-fn beginning_of(source: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut beginning = Vec::new();
-    source.by_ref().take(MAGIC_PREFIX_BYTES as u64).read_to_end(&mut beginning)?;
+    file.take(MAGIC_PREFIX_BYTES).read_to_end(&mut beginning)?;
     Ok(beginning)
 }
 
@@ -197,23 +152,6 @@ fn only_entry(archive: &mut ZipArchive<File>) -> Result<ZipEntry, String> {
         return Err(format!("it is a zip archive with compression method {}: unpack it first", number(method)));
     }
     Ok(ZipEntry { index: *index, name: name.clone() })
-}
-
-/// Counts the entries in a zip archive's central directory, which starts at `start`. The `zip` crate's count is not
-/// enough, because it keeps only the last entry for each name.
-fn count_zip_entries(file: &File, start: u64) -> io::Result<usize> {
-    let mut list = BufReader::new(file);
-    let mut header = [0; 46];
-    let mut count = 0;
-    list.seek(io::SeekFrom::Start(start))?;
-
-    while list.read_exact(&mut header).is_ok() && header.starts_with(b"PK\x01\x02") {
-        // The lengths of the name, the extra fields and the comment.
-        let lengths = [28, 30, 32].map(|at| i64::from(u16::from_le_bytes([header[at], header[at + 1]])));
-        list.seek_relative(lengths.iter().sum())?;
-        count += 1;
-    }
-    Ok(count)
 }
 
 /// Returns a compression method's numeric ID in the zip specification.
@@ -263,7 +201,6 @@ mod tests {
 
     fn read(bytes: &[u8]) -> Result<String, String> {
         let mut source = InputFile::new(file(bytes))?;
-        source.check_text()?;
         let mut texts = Vec::new();
         for _ in 0..2 {
             let mut text = String::new();
@@ -347,11 +284,7 @@ mod tests {
         let cut = gzip("id,name\n".repeat(100).as_bytes());
         let mut damaged = zip(&[("a.csv", 0, 0, b"id,name\n")]);
         damaged[36] = b'X';
-        let tar = [vec![b'a'; 257], b"ustar\0".to_vec(), vec![0; 300]].concat();
         for (bytes, expected) in [
-            (&b"BZh91AY"[..], "it is compressed with bzip2: decompress it with bunzip2"),
-            (b"\xFD7zXZ\0\0", "it is compressed with xz"),
-            (&gzip(&tar), "it is a tar archive"),
             (&cut[..cut.len() - 9], "could not unpack it, because it is damaged or incomplete"),
             (&damaged, "could not unpack it, because it is damaged or incomplete: Invalid checksum"),
             (

@@ -14,15 +14,9 @@ const MAX_UNITS: usize = 2;
 /// The maximum number of total rows at the end.
 const MAX_TOTALS: usize = 8;
 
-/// Common units in a row below the header. [`is_unit`] also accepts bracketed text and symbols such as `°`.
-const UNITS: [&str; 44] = [
-    "kg", "g", "mg", "t", "lb", "lbs", "oz", "km", "m", "cm", "mm", "mi", "ft", "in", "s", "ms", "sec", "min", "h",
-    "hrs", "d", "l", "ml", "K", "C", "F", "V", "A", "W", "kW", "kWh", "Hz", "Pa", "hPa", "bar", "J", "kcal", "m/s",
-    "km/h", "ppm", "EUR", "USD", "GBP", "CHF",
-];
-
+/// Returns whether a cell is marked as a unit, by brackets or by a symbol such as `°`.
 fn is_unit(cell: &str) -> bool {
-    UNITS.contains(&cell) || cell.starts_with(['[', '(']) || cell.contains(['°', '%', '€', '$', '£', '²', '³', 'µ'])
+    cell.starts_with(['[', '(']) || cell.contains(['°', '%', '€', '$', '£', '²', '³', 'µ'])
 }
 
 /// The lowercase words that label a row as a total.
@@ -144,7 +138,7 @@ impl OddRows {
 
             let mut odd = row.cells.iter().enumerate().filter(|(index, cell)| is_odd(*index, cell));
             let (column, cell) = odd.next()?;
-            // A single word that is not a known unit may be data.
+            // A single word that is not marked as a unit may be data.
             label_column(row).or((odd.next().is_some() || is_unit(cell)).then_some(column))
         };
 

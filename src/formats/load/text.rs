@@ -1,28 +1,31 @@
 //! Converts text in any encoding to UTF-8, and finds delimiters in it.
 //!
-//! The encoding is detected from a byte order mark, or from the zero bytes of UTF-16 without one. Otherwise the text is
-//! UTF-8, unless the user specifies another encoding. Encodings such as Windows-1252 cannot be detected reliably, and a
-//! wrong guess would corrupt characters.
+//! A byte order mark determines the encoding. Otherwise the text is UTF-8, unless the user specifies another encoding.
+//! Encodings such as Windows-1252 cannot be detected reliably, and a wrong guess would corrupt characters.
 
 use std::io::{self, Error, ErrorKind, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::Encoding;
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
 use super::InputError;
 
 /// The read size, in bytes.
-const BLOCK: usize = 64 << 10;
+const BLOCK: u64 = 64 << 10;
+const ADVICE: &str = "if it is text, pass its encoding, such as --encoding windows-1252 or --encoding utf-16le. Otherwise, \
+                      unpack it or save it as CSV, or use --format for Parquet and Arrow";
 
-/// A reader that transcodes its source to UTF-8, and strips any byte order mark.
+/// A reader that transcodes its source to UTF-8, strips any byte order mark, and fails at invalid text.
 pub struct Utf8Reader<'a> {
-    source: Box<dyn Read + 'a>,
-    encoding: &'static Encoding,
-    decoder: Option<Decoder>,
-    decoded: Vec<u8>,
+    source: DecodeReaderBytes<Box<dyn Read + 'a>, Vec<u8>>,
+    /// The encoding that the user specified, unless it is UTF-8.
+    encoding: Option<&'static Encoding>,
+    block: Vec<u8>,
+    /// The length of the block without a final incomplete character.
+    valid_bytes: usize,
     returned_bytes: usize,
-    /// The line number of the next byte.
+    /// The line number at the start of the next block.
     line: u64,
-    is_at_end: bool,
 }
 
 /// Returns the encoding with this name, such as `windows-1252`.
@@ -37,92 +40,62 @@ pub fn encoding(name: &str) -> Result<&'static Encoding, InputError> {
     })
 }
 
-/// Detects the encoding from the first bytes of a text. Also returns the length of the byte order mark.
-fn detect_encoding(beginning: &[u8]) -> Option<(&'static Encoding, usize)> {
-    let zeros = beginning.first_chunk::<4>().map(|first| first.map(|byte| byte == 0));
-    Encoding::for_bom(beginning).or(match zeros {
-        Some([false, true, false, true]) => Some((UTF_16LE, 0)),
-        Some([true, false, true, false]) => Some((UTF_16BE, 0)),
-        _ => None,
-    })
-}
-
 impl<'a> Utf8Reader<'a> {
-    /// Creates a reader for a source in `encoding` (UTF-8 by default). An encoding detected from the first bytes takes
-    /// precedence.
+    /// Creates a reader for a source in `encoding` (UTF-8 by default). A byte order mark takes precedence.
     pub fn new(source: impl Read + 'a, encoding: Option<&'static Encoding>) -> Utf8Reader<'a> {
-        let source = Box::new(source);
-        let encoding = encoding.unwrap_or(UTF_8);
+        let encoding = encoding.filter(|encoding| *encoding != encoding_rs::UTF_8);
+        let source: Box<dyn Read + 'a> = Box::new(source);
         Utf8Reader {
-            source,
+            source: transcoded(source, encoding),
             encoding,
-            decoder: None,
-            decoded: Vec::new(),
+            block: Vec::new(),
+            valid_bytes: 0,
             returned_bytes: 0,
             line: 1,
-            is_at_end: false,
         }
     }
 
-    /// Reads the next block, and replaces the buffer with its UTF-8 form. The first block determines the encoding.
+    /// Reads and checks the next block.
     fn fill(&mut self) -> io::Result<()> {
-        let mut block = vec![0; BLOCK];
-        let mut len = 0;
-        // Read at least 4 bytes, which encoding detection needs.
-        while len < 4 && !self.is_at_end {
-            match self.source.read(&mut block[len..]) {
-                Ok(0) => self.is_at_end = true,
-                Ok(read) => len += read,
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error),
-            }
-        }
-
-        let mut rest = &block[..len];
-        let decoder = self.decoder.get_or_insert_with(|| {
-            let (encoding, mark_len) = detect_encoding(rest).unwrap_or((self.encoding, 0));
-            rest = &rest[mark_len..];
-            encoding.new_decoder_without_bom_handling()
-        });
-
-        self.decoded.clear();
+        self.block.drain(..self.valid_bytes);
         self.returned_bytes = 0;
-        loop {
-            let written = self.decoded.len();
-            self.decoded.resize(written + BLOCK, 0);
-            let (result, read, decoded_len) =
-                decoder.decode_to_utf8_without_replacement(rest, &mut self.decoded[written..], self.is_at_end);
-            self.decoded.truncate(written + decoded_len);
-            self.line += memchr::memchr_iter(b'\n', &self.decoded[written..]).count() as u64;
-            rest = &rest[read..];
+        self.valid_bytes = 0;
+        let is_at_end = (&mut self.source).take(BLOCK).read_to_end(&mut self.block)? == 0;
 
-            match result {
-                DecoderResult::InputEmpty => return Ok(()),
-                DecoderResult::OutputFull => {}
-                DecoderResult::Malformed(..) => {
-                    let line = self.line;
-                    let name = decoder.encoding().name();
-                    let hint = if decoder.encoding() == UTF_8 {
-                        ": the file uses a different encoding; for files from older Windows programs, try \
-                             --encoding windows-1252"
-                    } else {
-                        ""
-                    };
-                    return Err(Error::new(ErrorKind::InvalidData, format!("line {line} is not {name}{hint}")));
-                }
-            }
+        let (valid_bytes, mut invalid_position) = match str::from_utf8(&self.block) {
+            Ok(text) => (text.len(), None),
+            Err(error) if error.error_len().is_none() && !is_at_end => (error.valid_up_to(), None),
+            Err(error) => (error.valid_up_to(), Some(error.valid_up_to())),
+        };
+        let text = &self.block[..valid_bytes];
+        if self.encoding.is_some() {
+            // The decoder substitutes this character for invalid bytes.
+            invalid_position = find(text, "\u{fffd}".as_bytes()).or(invalid_position);
         }
+        if self.line == 1 {
+            // UTF-16 and many binary formats are valid UTF-8, but start with zero bytes.
+            invalid_position = memchr::memchr2(0, b'\n', text).filter(|first| text[*first] == 0).or(invalid_position);
+        }
+
+        self.line += memchr::memchr_iter(b'\n', &text[..invalid_position.unwrap_or(valid_bytes)]).count() as u64;
+        if invalid_position.is_some() {
+            let name = self.encoding.map_or("UTF-8", Encoding::name);
+            return Err(Error::new(ErrorKind::InvalidData, format!("line {} is not {name}: {ADVICE}", self.line)));
+        }
+        self.valid_bytes = valid_bytes;
+        Ok(())
     }
 }
 
 impl Read for Utf8Reader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while self.returned_bytes == self.decoded.len() && !self.is_at_end {
+        while self.returned_bytes == self.valid_bytes {
             self.fill()?;
+            if self.block.is_empty() {
+                break;
+            }
         }
-        let waiting = &self.decoded[self.returned_bytes..];
-        let len = waiting.len().min(buffer.len());
-        buffer[..len].copy_from_slice(&waiting[..len]);
+        let len = (&self.block[self.returned_bytes..self.valid_bytes]).read(buffer)?;
         self.returned_bytes += len;
         Ok(len)
     }
@@ -130,11 +103,18 @@ impl Read for Utf8Reader<'_> {
 
 impl std::fmt::Debug for Utf8Reader<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Utf8")
-            .field("encoding", &self.encoding.name())
-            .field("line", &self.line)
-            .finish_non_exhaustive()
+        f.debug_struct("Utf8Reader").field("line", &self.line).finish_non_exhaustive()
     }
+}
+
+/// Transcodes a source that has a UTF-16 byte order mark or an `encoding`, and passes any other through.
+fn transcoded<R: Read>(source: R, encoding: Option<&'static Encoding>) -> DecodeReaderBytes<R, Vec<u8>> {
+    DecodeReaderBytesBuilder::new()
+        .encoding(encoding)
+        .bom_override(true)
+        .utf8_passthru(encoding.is_none())
+        .strip_bom(true)
+        .build(source)
 }
 
 /// Strips the byte order mark from an arbitrary byte source, and transcodes UTF-16 to UTF-8. It never reads past the
@@ -158,7 +138,7 @@ pub fn without_mark(mut source: Box<dyn Read>) -> io::Result<Box<dyn Read>> {
     Ok(match MARKS.iter().position(|mark| **mark == beginning) {
         // The UTF-8 mark is dropped. A UTF-16 mark is put back, so that the decoder can detect the byte order.
         Some(0) => source,
-        Some(_) => Box::new(Utf8Reader::new(io::Cursor::new(beginning).chain(source), None)),
+        Some(_) => Box::new(transcoded(io::Cursor::new(beginning).chain(source), None)),
         None => Box::new(io::Cursor::new(beginning).chain(source)),
     })
 }
@@ -190,11 +170,23 @@ mod tests {
         assert_eq!(read(text.as_bytes(), None).unwrap(), text);
         assert_eq!(read(format!("\u{feff}{text}").as_bytes(), Some("latin1")).unwrap(), text);
         assert_eq!(read(&utf16(&text, "\u{feff}"), None).unwrap(), text);
-        assert_eq!(read(&utf16(&text, ""), None).unwrap(), text);
+        assert_eq!(read(&utf16(&text, ""), Some("utf-16le")).unwrap(), text);
         assert_eq!(read(&windows, Some("windows-1252")).unwrap(), text);
         assert_eq!(read(b"", None).unwrap(), "");
-        let error = read(b"a\nb\xE4c", None).unwrap_err();
-        assert!(error.starts_with("line 2 is not UTF-8: the file uses a different encoding"), "{error}");
+    }
+
+    #[test]
+    fn invalid_text_is_reported_with_its_line_and_advice() {
+        let late = ["\u{e4}\n".repeat(40_000).as_bytes(), b"\xC3"].concat();
+        for (bytes, name, expected) in [
+            (&b"a\nb\xE4c"[..], None, "line 2 is not UTF-8"),
+            (&late, None, "line 40001 is not UTF-8"),
+            (&utf16("a\nb", ""), None, "line 1 is not UTF-8"),
+            (b"SQLite format 3\0", Some("windows-1252"), "line 1 is not windows-1252"),
+            (b"a\n\x81", Some("shift_jis"), "line 2 is not Shift_JIS"),
+        ] {
+            assert_eq!(read(bytes, name).unwrap_err(), format!("{expected}: {ADVICE}"));
+        }
     }
 
     #[test]

@@ -9,7 +9,6 @@
 use crate::ParsedSchema;
 use crate::avro::{AvroSchema, Kind};
 use crate::framing;
-use crate::json::validate::Validator;
 use crate::json::{JsonSchema, Node};
 use crate::protobuf::wire::{Reader, unzigzag};
 
@@ -83,8 +82,7 @@ fn json_name(schema: &JsonSchema, data: &[u8]) -> Result<Option<String>, &'stati
         return Ok(title(schema, root));
     }
 
-    let mut validator = Validator::new(schema);
-    let mut matching = branches.into_iter().filter(|branch| validator.check(*branch, data).is_ok());
+    let mut matching = branches.into_iter().filter(|branch| schema.validate(*branch, data).is_ok());
     match (matching.next(), matching.next()) {
         (Some(branch), None) => Ok(title(schema, branch)),
         (None, _) => Err("it matches none of its schema's alternatives"),

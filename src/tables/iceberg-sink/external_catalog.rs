@@ -25,8 +25,10 @@ use strandline_connection::ConnectionFactory;
 use strandline_iceberg::metadata::TableMetadata;
 use strandline_iceberg::rest::{self, TableOwner};
 use strandline_registry::percent;
-use strandline_security::http::{HttpPool, HttpRequestSpec, HttpUrl};
+use strandline_security::Secret;
+use strandline_security::http::{HttpClient, HttpRequestSpec, HttpUrl};
 use strandline_security::tls::{TlsClient, TlsSettings};
+use strandline_security::token::{ClientAuthentication, OAuthTokenEndpoint, OAuthTokenSource};
 use strandline_store::cluster_tables_dir;
 use tokio::sync::OnceCell;
 
@@ -46,8 +48,7 @@ pub(crate) struct ExternalCatalog {
     options: Vec<(String, String)>,
     tls: Option<TlsClient>,
     connector: ConnectionFactory,
-    /// The pool may resend a request. This is safe because each commit asserts the table state that it requires.
-    connections: HttpPool,
+    http: HttpClient,
     /// The path prefix specified by the catalog's config. It is set once the namespace is known to exist.
     prefix: OnceCell<String>,
 }
@@ -70,15 +71,8 @@ impl ExternalCatalog {
         let Some(url) = url(values)? else { return Ok(None) };
         let options = options(values)?;
         let tls = if url.is_secure { Some(tls(&url, &options)?) } else { None };
-        let connections = HttpPool::new(connector.transport.clone(), connector.clock.clone());
-        Ok(Some(ExternalCatalog {
-            url,
-            options,
-            tls,
-            connector: connector.clone(),
-            connections,
-            prefix: OnceCell::new(),
-        }))
+        let http = HttpClient::new(connector.transport.clone(), tls.clone(), None);
+        Ok(Some(ExternalCatalog { url, options, tls, connector: connector.clone(), http, prefix: OnceCell::new() }))
     }
 
     fn option(&self, name: &str) -> Option<&str> {
@@ -195,22 +189,24 @@ impl ExternalCatalog {
     async fn token(&self) -> Result<Option<String>, String> {
         let Some(credential) = self.option("credential") else { return Ok(self.option("token").map(str::to_owned)) };
         let (id, secret) = credential.split_once(':').unwrap_or(("", credential));
-        let scope = self.option("scope").unwrap_or("catalog");
-        let form =
-            [("grant_type", "client_credentials"), ("client_id", id), ("client_secret", secret), ("scope", scope)];
-        let form: Vec<_> = form.iter().map(|(name, value)| format!("{name}={}", percent::encode(value))).collect();
-        let form = form.join("&");
-
         let url = match self.option("oauth2-server-uri") {
             Some(text) => HttpUrl::parse(text)
                 .ok_or_else(|| format!("oauth2-server-uri is {}: it must be a URL", redact_url(text)))?,
             None => self.url_for("/v1/oauth/tokens"),
         };
 
-        let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
-        let response = self.require_success(self.exchange(&url, "POST", body, None).await?)?;
-        let token = response["access_token"].as_str().map(str::to_owned);
-        token.map(Some).ok_or_else(|| format!("{}:{} did not return a token", url.host, url.port))
+        let endpoint = OAuthTokenEndpoint {
+            url,
+            tls: self.tls.clone(),
+            proxy: None,
+            client_id: id.to_owned(),
+            client_secret: Secret::new(secret),
+            scope: Some(self.option("scope").unwrap_or("catalog").to_owned()),
+            authentication: ClientAuthentication::Form,
+            timeout: REQUEST_TIMEOUT,
+        };
+        let token = endpoint.fetch(&self.connector.transport, &self.connector.clock).await;
+        Ok(Some(token.map_err(|error| error.message)?.value.reveal().to_owned()))
     }
 
     fn url_for(&self, path: &str) -> HttpUrl {
@@ -226,22 +222,12 @@ impl ExternalCatalog {
     ) -> Result<CatalogResponse, String> {
         let text = body.map(Value::to_string);
         let body = text.as_ref().map(|text| ("application/json", text.as_bytes()));
-        self.exchange(&self.url_for(path), method, body, token).await
-    }
-
-    async fn exchange(
-        &self,
-        url: &HttpUrl,
-        method: &str,
-        body: Option<(&str, &[u8])>,
-        token: Option<&str>,
-    ) -> Result<CatalogResponse, String> {
         let headers: Vec<_> = token.map(|token| ("authorization", format!("Bearer {token}"))).into_iter().collect();
-        let tls = if url.is_secure { self.tls.as_ref() } else { None };
-        let content = HttpRequestSpec { method, body, max_response_bytes: MAX_RESPONSE_BYTES };
+        let request = HttpRequestSpec { method, headers: &headers, body, max_response_bytes: MAX_RESPONSE_BYTES };
 
-        let (response, _) = tokio::select! {
-            response = self.connections.exchange(None, tls, url, &headers, content) => response?,
+        let url = &self.url_for(path);
+        let response = tokio::select! {
+            response = self.http.send(url, request) => response?,
             () = self.connector.clock.sleep(REQUEST_TIMEOUT) => {
                 return Err(format!("{}:{}: no response within {REQUEST_TIMEOUT:?}", url.host, url.port));
             }

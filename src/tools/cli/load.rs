@@ -126,13 +126,7 @@ impl Load {
 
         let handle = open(&self.file).map_err(|error| file_error(error.to_string()))?;
         let mut file = InputFile::new(handle.try_clone()?).map_err(|error| file_error(error.0))?;
-        let format = self.detect_format(file.inner_name()).or_else(|error| {
-            // If the content is not text, report that instead: it is more informative than an unknown extension.
-            file.check_text().map_err(|error| file_error(error.0)).and(Err(error))
-        })?;
-        if let Format::Jsonl | Format::Csv = format {
-            file.check_text().map_err(|error| file_error(error.0))?;
-        }
+        let format = self.detect_format(file.inner_name())?;
 
         // The whole file is read and checked before it is read again for sending, so an invalid file sends nothing.
         match format {

@@ -58,9 +58,9 @@ pub(super) struct Sql {
     #[command(flatten)]
     connect: Connect,
     /// Start position in each topic: earliest, an offset, a timestamp (2013-01-01T05:15:00Z), or a duration before now
-    /// (15m, 7d)
-    #[arg(long, value_name = "WHERE", default_value = "earliest")]
-    start: String,
+    /// (15m, 7d). By default, whole topics are read
+    #[arg(long, value_name = "WHERE")]
+    start: Option<String>,
     /// End position (exclusive), in the same formats as --start
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
@@ -145,14 +145,13 @@ impl Sql {
     /// Returns the read options as Python keyword arguments.
     fn keywords(&self) -> Result<Value, Failure> {
         let now = SystemClock::shared().now();
-        let start =
-            Some(scan::parse_position("--start", &self.start, now)?).filter(|bound| *bound != ScanBound::Earliest);
+        let start = self.start.as_deref().map(|start| scan::parse_position("--start", start, now)).transpose()?;
         let end = Some(scan::parse_position("--end", &self.end, now)?).filter(|bound| *bound != ScanBound::Latest);
         let params: Map<_, _> = self.param.iter().map(|(name, text)| (name.clone(), text.as_str().into())).collect();
 
         // With `--watch`, pass a relative start through unresolved, so that it is re-evaluated on every refresh.
-        let is_moving = self.watch && ScanBound::ago(&self.start, now).is_some();
-        let start = if is_moving { Some(self.start.as_str().into()) } else { start.map(position_to_json) };
+        let moving_start = self.start.as_deref().filter(|start| self.watch && ScanBound::ago(start, now).is_some());
+        let start = moving_start.map(Value::from).or_else(|| start.map(position_to_json));
 
         Ok(serde_json::json!({
             "watch": self.watch,

@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use strandline_common::text::escape_controls;
+use unicode_width::UnicodeWidthStr;
 
 use super::Failure;
 use super::output::Output;
@@ -70,10 +71,10 @@ impl Table {
     }
 
     fn widths(&self) -> Vec<usize> {
-        let mut widths: Vec<usize> = self.headings.iter().map(|head| head.chars().count()).collect();
+        let mut widths: Vec<usize> = self.headings.iter().map(|head| head.width()).collect();
         for row in &self.rows {
             for (width, cell) in widths.iter_mut().zip(row) {
-                *width = cell_text(cell).chars().count().max(*width);
+                *width = cell_text(cell).width().max(*width);
             }
         }
         widths
@@ -120,9 +121,8 @@ impl Table {
             let mut line = String::new();
             for (column, cell) in row.iter().enumerate() {
                 let gap = if column == 0 { "" } else { GAP };
-                let width = widths[column];
-                let cell = if is_numeric[column] { format!("{cell:>width$}") } else { format!("{cell:<width$}") };
-                line.extend([gap, &cell]);
+                let padding = " ".repeat(widths[column] - cell.width());
+                line.extend(if is_numeric[column] { [gap, &padding, cell] } else { [gap, cell, &padding] });
             }
             writeln!(output, "{}", line.trim_end())?;
         }

@@ -499,6 +499,11 @@ impl LocalCluster {
         cause
     }
 
+    /// Returns whether the data directory of any broker was moved, replaced or deleted.
+    pub fn has_lost_directory(&self) -> bool {
+        self.members.iter().any(|member| member.runner.directory_loss().is_some())
+    }
+
     /// Returns why the whole cluster has failed: a panic or a lost data directory left no broker running.
     pub fn failure(&self) -> Option<String> {
         if !self.is_in_bucket() {

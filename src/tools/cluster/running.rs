@@ -366,8 +366,7 @@ async fn bind_implicit_controller_listener(
     bind(settings, properties, ListenerSpec { endpoint, role: ListenerRole::Controller, protocol }).await
 }
 
-/// Opens a controller listener on a broker-only node, if the active controller turns out to support only pushing
-/// metadata.
+/// Opens a controller listener on a broker-only node, if it turns out to be a voter.
 async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, properties: Arc<ConfigValues>) {
     let opening = async {
         broker.controller().fallback_listener_needed().await;
@@ -380,9 +379,9 @@ async fn open_fallback_listener(broker: Arc<Broker>, settings: BrokerSettings, p
     };
 
     match broker.node().shutdown.unless_begun(opening).await {
-        Some(Ok(port)) => tracing::info!(port, "opened a controller listener, because the active controller needs one"),
+        Some(Ok(port)) => tracing::info!(port, "opened a controller listener, because this node is still a voter"),
         Some(Err(error)) => {
-            tracing::error!(%error, "cannot open the listener that an older controller needs: upgrade the controllers");
+            tracing::error!(%error, "cannot open a controller listener, which this node needs until its vote is removed");
         }
         None => {}
     }

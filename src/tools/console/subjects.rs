@@ -1,11 +1,13 @@
 //! `/api/subjects` and `/api/subject`: schema registry subjects, their versions, and the diffs between versions.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline};
 use strandline_registry::client::{RegistryError, VersionDefinition};
 use strandline_registry::{Definition, SchemaType};
 
@@ -14,9 +16,8 @@ use super::{Console, REQUEST_TIMEOUT};
 
 /// The maximum number of schema lines to show.
 const MAX_LINES: usize = 5_000;
-/// The maximum number of line pairs to compare. Above this, all lines between the common prefix and suffix count as
-/// changed.
-const MAX_PAIRS: usize = 4_000_000;
+/// After this time, the diff of two large schemas is completed without being minimal.
+const DIFF_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Selection {
@@ -117,50 +118,16 @@ fn pretty_print(schema: &Definition) -> String {
     json.map_or_else(|| schema.text.clone(), |json| format!("{json:#}"))
 }
 
-/// Returns a minimal line diff between two texts.
+/// Returns a line diff between two texts.
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
-    let prefix_len = old.iter().zip(new).take_while(|(old_line, new_line)| old_line == new_line).count();
-    let pairs_from_end = old[prefix_len..].iter().rev().zip(new[prefix_len..].iter().rev());
-    let suffix_len = pairs_from_end.take_while(|(old_line, new_line)| old_line == new_line).count();
-    let removed = &old[prefix_len..old.len() - suffix_len];
-    let added = &new[prefix_len..new.len() - suffix_len];
-
-    // `lcs[row * width + column]` is the length of the longest common subsequence of the lines from `row` and
-    // `column` onward.
-    let width = added.len() + 1;
-    let is_small = removed.len() * width <= MAX_PAIRS;
-    let mut lcs = vec![0u16; if is_small { (removed.len() + 1) * width } else { 0 }];
-    if is_small {
-        for (row, old_line) in removed.iter().enumerate().rev() {
-            for (column, new_line) in added.iter().enumerate().rev() {
-                let cell = row * width + column;
-                lcs[cell] =
-                    if old_line == new_line { lcs[cell + width + 1] + 1 } else { lcs[cell + width].max(lcs[cell + 1]) };
-            }
-        }
-    }
-
-    let mut lines: Vec<(char, &str)> = old[..prefix_len].iter().map(|line| (' ', *line)).collect();
-    let mut row = 0;
-    let mut column = 0;
-    loop {
-        let cell = row * width + column;
-        let line = match (removed.get(row), added.get(column)) {
-            (Some(old_line), Some(new_line)) if old_line == new_line => (' ', *old_line),
-            // If the table was too large to build, both lookups return `None`, so old lines are removed first.
-            (Some(old_line), new_line) if new_line.is_none() || lcs.get(cell + width) >= lcs.get(cell + 1) => {
-                ('-', *old_line)
-            }
-            (_, Some(new_line)) => ('+', *new_line),
-            _ => break,
-        };
-        row += usize::from(line.0 != '+');
-        column += usize::from(line.0 != '-');
-        lines.push(line);
-    }
-
-    lines.extend(new[new.len() - suffix_len..].iter().map(|line| (' ', *line)));
-    lines.into_iter().map(|(mark, line)| (mark, line.to_owned())).collect()
+    let operations = capture_diff_slices_deadline(Algorithm::Myers, old, new, Some(Instant::now() + DIFF_TIMEOUT));
+    let changes = operations.iter().flat_map(|operation| operation.iter_changes(old, new));
+    let mark = |tag| match tag {
+        ChangeTag::Equal => ' ',
+        ChangeTag::Delete => '-',
+        ChangeTag::Insert => '+',
+    };
+    changes.map(|change| (mark(change.tag()), change.value().to_owned())).collect()
 }
 
 #[cfg(test)]

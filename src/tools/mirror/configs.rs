@@ -196,11 +196,6 @@ fn for_copy(topic: &str, name: &str, value: &str) -> Result<String, String> {
     }
 }
 
-/// Returns whether `name` is a history config. The first release with mirror topics does not support these configs.
-pub(super) fn is_history(name: &str) -> bool {
-    [key::MIRROR_ORIGIN, key::MIRROR_FAILOVERS, key::MIRROR_CONFIGS].iter().any(|key| key.name() == name)
-}
-
 /// Describes the configs of several topics in one request.
 pub(super) async fn describe(
     cluster: &Admin,

@@ -151,7 +151,7 @@ async fn stop_without_end_offsets(
         return Ok(());
     }
 
-    // Either another call stopped these topics concurrently, or the target has brokers from an earlier release.
+    // Another call may have stopped these topics concurrently.
     let current = Copies::read(target, |name| rejected.contains_key(name)).await?;
     rejected.retain(|name, _| current.state(name) == Some(MIRRORING));
 

@@ -14,7 +14,6 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_network::offsets::{EARLIEST, LATEST};
 
 use super::access::Access;
-use super::configs::is_history;
 use super::copier::CopyMode;
 use super::groups::Groups;
 use super::partition_copy::PartitionCopy;
@@ -110,12 +109,6 @@ impl Mirror {
             let run = self.begin_with(Changes::All).await?;
             run.check_name_conflicts()?;
 
-            if run.lacks_history() {
-                run.warn_once(
-                    "the target rejected mirror.origin, which jobs need after repeated migrations: upgrade it"
-                        .to_owned(),
-                );
-            }
             if self.options.copies_groups
                 && let Some(message) = self.hidden_groups().await
             {
@@ -242,12 +235,6 @@ impl Run {
         let status = self.status();
         let is_idle = status.topics.iter().all(|(name, topic)| name == SCHEMAS || !topic.state.is_copied());
         if is_idle && !self.topics_failed_by(Cause::NameConflict).is_empty() { status.check() } else { Ok(()) }
-    }
-
-    /// Returns whether the target rejected a topic's history configs in the last survey.
-    fn lacks_history(&self) -> bool {
-        let topics = &self.progress.lock().topics;
-        topics.values().flat_map(|topic| &topic.omitted_configs).any(|left_out| is_history(&left_out.config))
     }
 
     /// Returns whether all topics are writable, ignoring those deleted on the source.

@@ -316,15 +316,9 @@ impl Mirror {
 
         // One request may create only 10,000 partitions.
         for topics in missing.topics.chunks(20) {
-            for (name, mut result) in self.create(topics).await? {
-                let is_rejected = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
-                if let Some(topic) = topics.iter().find(|topic| is_rejected && topic.name == name) {
+            for (name, result) in self.create(topics).await? {
+                if result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG)) {
                     self.check_support(&name).await?;
-                    // An earlier release supports mirror topics but not the history configs, so retry without them. The
-                    // next survey reports the omission.
-                    let mut without_history = topic.clone();
-                    without_history.configs.retain(|name, _| !configs::is_history(name));
-                    result = self.create(&[without_history]).await?.pop().map_or(result, |(_, result)| result);
                 }
                 match result {
                     Ok(()) => created.push(name),
@@ -338,7 +332,7 @@ impl Mirror {
             rejections.extend(results.into_iter().filter_map(|(name, result)| Some((name, "Alter", result.err()?))));
         }
 
-        let errors = self.configure(missing.configs, surveys).await?;
+        let errors = configs::alter(&self.target, &missing.configs).await?;
         rejections.extend(errors.into_iter().map(|(name, error)| (name, "AlterConfigs", error)));
 
         for (name, operation, error) in rejections {
@@ -352,34 +346,6 @@ impl Mirror {
     async fn create(&self, topics: &[NewTopic]) -> Result<Vec<(String, ClientResult<()>)>, MirrorError> {
         let results = self.target.create_topics(topics).await.map_err(MirrorError::Target)?;
         Ok(results.into_iter().map(|(name, result)| (name, result.map(drop))).collect())
-    }
-
-    /// Alters the configs of mirror topics, and returns the errors by topic. If the target rejects a topic's history
-    /// configs, as an earlier release does, the other configs are still applied and the history is reported as not
-    /// copied.
-    async fn configure(
-        &self,
-        mut edits: BTreeMap<String, Edits>,
-        surveys: &mut BTreeMap<String, Surveyed>,
-    ) -> Result<BTreeMap<String, ClientError>, MirrorError> {
-        let mut errors = configs::alter(&self.target, &edits).await?;
-        edits.retain(|name, edits| {
-            let is_rejected = errors.get(name).is_some_and(|error| error.code() == Some(ErrorCode::INVALID_CONFIG));
-            is_rejected && edits.keys().any(|name| configs::is_history(name))
-        });
-
-        for (name, edits) in &mut edits {
-            edits.retain(|name, _| !configs::is_history(name));
-            errors.remove(name);
-            if let Some(topic) = surveys.get_mut(name) {
-                let reason = "the target rejected it, as earlier releases do".to_owned();
-                topic.omitted_configs.push(LeftOut { config: key::MIRROR_ORIGIN.name().to_owned(), reason });
-            }
-        }
-
-        edits.retain(|_, edits| !edits.is_empty());
-        errors.extend(configs::alter(&self.target, &edits).await?);
-        Ok(errors)
     }
 
     /// Checks that the target supports mirror topics, by validating a topic that has only the mirror configs.

@@ -18,7 +18,9 @@ use super::kerberos::KerberosInitiator;
 use super::sasl::{SaslClientExchange, SaslMechanism, oauthbearer, plain, scram};
 use super::socks5::Socks5Proxy;
 use super::tls::{TlsClient, TlsSettings};
-use super::token::{OAuthTokenCache, OAuthTokenEndpoint, OAuthTokenError, OAuthTokenSource, UnsignedTokenSource};
+use super::token::{
+    ClientAuthentication, OAuthTokenCache, OAuthTokenEndpoint, OAuthTokenError, OAuthTokenSource, UnsignedTokenSource,
+};
 use super::{Secret, SecurityConfigError};
 
 /// A client's TLS and SASL settings. The default is plaintext without authentication.
@@ -231,13 +233,15 @@ fn token_source(
 
     let scope = keys.get(key::SASL_OAUTHBEARER_SCOPE).or_else(|| Some(option("scope")?.reveal().to_owned()));
     let timeout_ms = keys.get(key::SASL_LOGIN_READ_TIMEOUT_MS).and_then(|timeout_ms| u64::try_from(timeout_ms).ok());
+    let is_encoded = keys.client_only(key::SASL_OAUTHBEARER_HEADER_URLENCODE);
     Ok(Arc::new(OAuthTokenEndpoint {
         tls: if endpoint_url.is_secure { Some(TlsClient::new(&TlsSettings::from_config(keys)?)?) } else { None },
         url: endpoint_url,
         client_id: id,
         client_secret: secret,
         scope,
-        url_encodes_credentials: keys.client_only(key::SASL_OAUTHBEARER_HEADER_URLENCODE),
+        proxy: None,
+        authentication: if is_encoded { ClientAuthentication::EncodedBasic } else { ClientAuthentication::Basic },
         timeout: Duration::from_millis(timeout_ms.filter(|timeout_ms| *timeout_ms > 0).unwrap_or(10_000)),
     }))
 }

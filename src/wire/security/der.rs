@@ -1,4 +1,7 @@
-//! Minimal ASN.1 DER support for private keys and keystores, covering what the certificate parsers do not.
+//! Reads and writes single ASN.1 values, for the parts of keys, keystores and certificates that have no typed parser.
+
+use pkcs5::der::{Encode, Length};
+use x509_parser::asn1_rs::{Any, FromBer, Integer, Oid};
 
 /// The tag of an integer.
 pub const INTEGER: u8 = 0x02;
@@ -28,22 +31,11 @@ pub struct Parsed<'a> {
 
 /// Returns the content of the first value, which must have this tag, and the bytes after it.
 pub fn value(der: &[u8], tag: u8) -> Option<Parsed<'_>> {
-    let [actual_tag, length_byte, rest @ ..] = der else { return None };
-    if *actual_tag != tag {
+    if der.first() != Some(&tag) {
         return None;
     }
-
-    // A length below 128 is stored directly. Otherwise, the low bits count the big-endian length bytes that follow.
-    let (length, rest) = match length_byte {
-        ..=0x7F => (usize::from(*length_byte), rest),
-        0x81..=0x84 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(length_byte & 0x7F))?;
-            (digits.iter().fold(0, |length, digit| length << 8 | usize::from(*digit)), rest)
-        }
-        _ => return None,
-    };
-    let (bytes, rest) = rest.split_at_checked(length)?;
-    Some(Parsed { bytes, rest })
+    let (rest, value) = Any::from_ber(der).ok()?;
+    Some(Parsed { bytes: value.data, rest })
 }
 
 /// Returns the first value with its tag and length, and the bytes after it.
@@ -54,51 +46,20 @@ pub fn whole(der: &[u8]) -> Option<Parsed<'_>> {
 
 /// Parses the content of an `INTEGER`. Returns `None` if it is negative or exceeds 64 bits.
 pub fn number(content: &[u8]) -> Option<u64> {
-    let digits = content.strip_prefix(&[0]).unwrap_or(content);
-    let is_negative = digits.len() == content.len() && content.first().is_some_and(|first| *first >= 0x80);
-    let fits = !content.is_empty() && !is_negative && digits.len() <= 8;
-    fits.then(|| digits.iter().fold(0, |number, digit| number << 8 | u64::from(*digit)))
+    (!content.is_empty()).then(|| Integer::new(content).as_u64().ok())?
 }
 
 /// Formats an object identifier in dotted notation, such as `1.2.840.113549.1.1.1`.
 pub fn dotted(id: &[u8]) -> String {
-    let mut parts = Vec::new();
-    let mut part: u64 = 0;
-    // Each arc is in base 128, with the high bit set on all bytes but its last.
-    for byte in id {
-        part = part << 7 | u64::from(byte & 0x7F);
-        if *byte < 0x80 {
-            parts.push(part);
-            part = 0;
-        }
-    }
-
-    // The first two arcs are encoded as a single number.
-    if let Some(first) = parts.first().copied() {
-        let top = (first / 40).min(2);
-        parts.splice(..1, [top, first - top * 40]);
-    }
-    parts.iter().map(u64::to_string).collect::<Vec<_>>().join(".")
+    Oid::new(id.into()).to_id_string()
 }
 
 /// Encodes a DER value from its tag and the concatenation of `content`.
 pub fn wrap(tag: u8, content: &[&[u8]]) -> Vec<u8> {
     let content = content.concat();
-    let mut der = vec![tag];
-    // A length below 128 is stored directly. A longer one is preceded by 0x80 plus its number of bytes.
-    match u8::try_from(content.len()) {
-        Ok(length @ ..=0x7F) => der.push(length),
-        Ok(length) => der.extend([0x81, length]),
-        Err(_) => {
-            let digits = content.len().to_be_bytes();
-            let digits = &digits[digits.iter().take_while(|digit| **digit == 0).count()..];
-            // A usize has at most 8 bytes.
-            der.push(0x80 | digits.len() as u8);
-            der.extend(digits);
-        }
-    }
-    der.extend(content);
-    der
+    // Encoding fails only for a length of over 4 GiB, which the parsers then reject as malformed.
+    let length = Length::try_from(content.len()).and_then(|length| length.to_der()).unwrap_or_default();
+    [&[tag], &length[..], &content].concat()
 }
 
 /// Adds the public key to a PKCS#8 EC private key. Java omits the public key, but ring requires it. Returns `None` if

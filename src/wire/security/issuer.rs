@@ -15,7 +15,7 @@ use strandline_common::transport::SharedTransport;
 use strandline_config::security::{self as key, SecurityConfigReader};
 use tokio::sync::Notify;
 
-use super::http::{self, HttpUrl};
+use super::http::{HttpClient, HttpRequestSpec, HttpUrl, MAX_TOKEN_RESPONSE_BYTES};
 use super::jwt::{self, ExpectedJwtClaims, JsonWebKey, JwtRejection, ValidatedToken};
 use super::tls::{TlsClient, TlsSettings};
 use super::{SecurityConfigError, files};
@@ -207,7 +207,9 @@ fn read_file(path: &str) -> Result<Vec<JsonWebKey>, SecurityConfigError> {
 }
 
 async fn fetch(transport: &SharedTransport, tls: Option<&TlsClient>, url: &HttpUrl) -> Result<Vec<JsonWebKey>, String> {
-    let response = http::send(transport, tls, url, &[("accept", "application/json".to_owned())], None).await?;
+    let headers = &[("accept", "application/json".to_owned())];
+    let request = HttpRequestSpec { method: "GET", headers, body: None, max_response_bytes: MAX_TOKEN_RESPONSE_BYTES };
+    let response = HttpClient::new(transport.clone(), tls.cloned(), None).send(url, request).await?;
     match response.status {
         200 => jwt::keys(&response.body).map_err(|problem| format!("the key set of {}: {problem}", url.host)),
         status => Err(format!("{} answered {status}", url.host)),

@@ -16,7 +16,6 @@ use std::borrow::Cow;
 
 use base64::alphabet;
 use base64::engine::{DecodePaddingMode, Engine, GeneralPurpose, GeneralPurposeConfig};
-use strandline_config::properties;
 
 use super::KeyFileError;
 
@@ -42,10 +41,7 @@ pub struct PemBlock {
 
 /// Decodes a file as UTF-8, or as the UTF-16 that PowerShell writes. Returns `None` if the file contains no PEM.
 pub fn text(bytes: &[u8]) -> Option<Cow<'_, str>> {
-    let text = match bytes {
-        [0xFF, 0xFE, ..] | [0xFE, 0xFF, ..] => Cow::Owned(properties::utf16(bytes)?),
-        _ => String::from_utf8_lossy(bytes),
-    };
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
     text.contains(BEGIN).then_some(text)
 }
 

@@ -3,31 +3,21 @@
 //! Host names are sent to the proxy unresolved. TLS runs inside the tunnel, so it verifies the destination's name.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
+use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::{BoxStream, IoFuture, SharedTransport, Transport, TransportListener};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio_socks::tcp::Socks5Stream;
+use url::Url;
 
-use crate::http::HttpUrl;
 use crate::{Secret, SecurityConfigError};
 
 const DEFAULT_PORT: u16 = 1080;
 /// The timeout of each stage of a connection to an HTTP server.
 const HTTP_CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-const VERSION: u8 = 5;
-const LOGIN_VERSION: u8 = 1;
-const METHOD_NONE: u8 = 0;
-const METHOD_PASSWORD: u8 = 2;
-const COMMAND_CONNECT: u8 = 1;
-const ADDRESS_IPV4: u8 = 1;
-const ADDRESS_NAME: u8 = 3;
-const ADDRESS_IPV6: u8 = 4;
-const SUCCEEDED: u8 = 0;
 
 /// The credentials for a proxy, each at most 255 bytes long.
 #[derive(Debug, Clone)]
@@ -56,7 +46,7 @@ pub enum Socks5Error {
     #[error("the SOCKS5 proxy {0} {1}: set socks5.proxy to socks5://USER:PASSWORD@{0}")]
     Login(String, &'static str),
     /// The proxy could not connect to the destination.
-    #[error("the SOCKS5 proxy {0} is running, but cannot reach this address: {1}")]
+    #[error("the SOCKS5 proxy {0} accepts connections, but did not connect to this address: {1}")]
     Destination(String, String),
 }
 
@@ -80,11 +70,12 @@ impl Socks5Proxy {
             return Err(invalid("has an unsupported scheme"));
         }
         let (user_info, authority) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let authority = authority.trim_end_matches('/');
-        let url = HttpUrl::parse(&format!("http://{authority}")).filter(|url| url.path == "/" && url.port != 0);
-        let url = url.ok_or_else(|| invalid("has an invalid host or port"))?;
-        let has_port = authority.contains(':') && !authority.ends_with(']');
-        let url = if has_port { url } else { HttpUrl { port: DEFAULT_PORT, ..url } };
+        let url = Url::parse(&format!("socks5://{authority}")).ok();
+        let url = url.filter(|url| url.path().trim_matches('/').is_empty() && url.port() != Some(0));
+        let (Some(url), Some(host)) = (&url, url.as_ref().and_then(Url::host_str)) else {
+            return Err(invalid("has an invalid host or port"));
+        };
+        let address = HostPort::new(host.trim_matches(['[', ']']), url.port().unwrap_or(DEFAULT_PORT));
 
         let decode = |part: &str| {
             let decoded = percent_decode_str(part).decode_utf8().ok().filter(|decoded| decoded.len() <= 255);
@@ -98,7 +89,7 @@ impl Socks5Proxy {
         } else {
             Some(ProxyLogin { user: decode(user)?, password: decode(password)? })
         };
-        Ok(Some(Socks5Proxy { address: url.authority(), host: url.host, port: url.port, login }))
+        Ok(Some(Socks5Proxy { address: address.to_string(), host: address.host, port: address.port, login }))
     }
 
     /// Returns the proxy's `host:port`.
@@ -111,32 +102,25 @@ impl Socks5Proxy {
         Arc::new(Socks5Transport { proxy: self.clone(), direct, clock })
     }
 
-    /// Connects to the proxy and logs in. Pass the stream to [`Socks5Proxy::tunnel`].
+    /// Connects to the proxy. Pass the stream to [`Socks5Proxy::tunnel`].
     ///
     /// # Errors
-    /// [`Socks5Error::Proxy`], [`Socks5Error::Login`].
+    /// [`Socks5Error::Proxy`].
     pub async fn open(
         &self,
         direct: &SharedTransport,
         clock: &SharedClock,
         timeout: Duration,
     ) -> Result<BoxStream, Socks5Error> {
-        let opening = async {
-            let mut stream = direct.connect(&self.host, self.port).await?;
-            let rejection = self.log_in(&mut stream).await?;
-            Ok::<_, io::Error>((stream, rejection))
-        };
-        match within(clock, timeout, opening).await {
-            Ok((stream, None)) => Ok(stream),
-            Ok((_, Some(rejection))) => Err(Socks5Error::Login(self.address.clone(), rejection)),
-            Err(reason) => Err(Socks5Error::Proxy(self.address.clone(), reason)),
-        }
+        let opened = within(clock, timeout, direct.connect(&self.host, self.port)).await;
+        let opened = opened.and_then(|opened| opened.map_err(|error| error.to_string()));
+        opened.map_err(|reason| Socks5Error::Proxy(self.address.clone(), reason))
     }
 
-    /// Asks the proxy to connect `stream` to `host:port`.
+    /// Logs in, and asks the proxy to connect `stream` to `host:port`.
     ///
     /// # Errors
-    /// [`Socks5Error::Destination`].
+    /// Any [`Socks5Error`].
     pub async fn tunnel(
         &self,
         stream: &mut BoxStream,
@@ -145,112 +129,51 @@ impl Socks5Proxy {
         clock: &SharedClock,
         timeout: Duration,
     ) -> Result<(), Socks5Error> {
-        let connected = within(clock, timeout, request_connection(stream, host, port)).await;
-        connected.map_err(|reason| Socks5Error::Destination(self.address.clone(), reason))
-    }
+        use tokio_socks::Error as Failure;
 
-    /// Negotiates the authentication method and logs in. Returns the reason if the proxy rejects the client.
-    async fn log_in(&self, stream: &mut BoxStream) -> io::Result<Option<&'static str>> {
-        // The greeting is the version, the number of methods, and the methods (RFC 1928).
-        let greeting: &[u8] = match self.login {
-            Some(_) => &[VERSION, 2, METHOD_NONE, METHOD_PASSWORD],
-            None => &[VERSION, 1, METHOD_NONE],
-        };
-        let [version, method] = exchange(stream, greeting).await?;
-        if version != VERSION {
-            return Err(io::Error::other("its response is not SOCKS5"));
-        }
-
-        match (method, &self.login) {
-            (METHOD_NONE, _) => Ok(None),
-            (METHOD_PASSWORD, Some(ProxyLogin { user, password })) => {
-                let mut request = vec![LOGIN_VERSION];
-                push_text(&mut request, user.reveal())?;
-                push_text(&mut request, password.reveal())?;
-                let [_, status] = exchange(stream, &request).await?;
-                Ok((status != SUCCEEDED).then_some("rejected the username or password"))
+        let handshake = async {
+            match &self.login {
+                None => Socks5Stream::connect_with_socket(stream, (host, port)).await,
+                Some(ProxyLogin { user, password }) => {
+                    Socks5Stream::connect_with_password_and_socket(
+                        stream,
+                        (host, port),
+                        user.reveal(),
+                        password.reveal(),
+                    )
+                    .await
+                }
             }
-            (_, None) => Ok(Some("requires a login")),
-            (_, Some(_)) => Err(io::Error::other("it does not support logins with a username and password")),
-        }
-    }
-}
+        };
 
-async fn request_connection(stream: &mut BoxStream, host: &str, port: u16) -> io::Result<()> {
-    let reserved = 0;
-    let mut request = vec![VERSION, COMMAND_CONNECT, reserved];
-    match host.parse() {
-        Ok(IpAddr::V4(address)) => {
-            request.push(ADDRESS_IPV4);
-            request.extend(address.octets());
-        }
-        Ok(IpAddr::V6(address)) => {
-            request.push(ADDRESS_IPV6);
-            request.extend(address.octets());
-        }
-        Err(_) => {
-            request.push(ADDRESS_NAME);
-            push_text(&mut request, host)?;
-        }
-    }
-    request.extend(port.to_be_bytes());
-
-    let [_, status] = exchange(stream, &request).await?;
-    if status != SUCCEEDED {
-        return Err(io::Error::other(describe_status(status)));
-    }
-
-    // The rest of the reply is the proxy's own address and port, which must not be left in the stream.
-    let _reserved = stream.read_u8().await?;
-    let address_len = match stream.read_u8().await? {
-        ADDRESS_IPV4 => 4,
-        ADDRESS_IPV6 => 16,
-        ADDRESS_NAME => usize::from(stream.read_u8().await?),
-        other => return Err(io::Error::other(format!("the proxy's reply has the unknown address type {other}"))),
-    };
-    stream.read_exact(&mut vec![0; address_len + 2]).await.map(drop)
-}
-
-fn describe_status(status: u8) -> String {
-    let reason = match status {
-        2 => "the proxy's rules do not allow it",
-        3 => "the network is unreachable",
-        4 => "the host is unknown or unreachable",
-        5 => "connection refused",
-        6 => "the connection timed out",
-        _ => return format!("the proxy reported error {status}"),
-    };
-    reason.to_owned()
-}
-
-/// Appends a string with a one-byte length.
-fn push_text(request: &mut Vec<u8>, text: &str) -> io::Result<()> {
-    request.push(u8::try_from(text.len()).map_err(|_| io::Error::other("the name is longer than 255 bytes"))?);
-    request.extend(text.as_bytes());
-    Ok(())
-}
-
-/// Sends a request, and returns the version and the status that every reply starts with.
-async fn exchange(stream: &mut BoxStream, request: &[u8]) -> io::Result<[u8; 2]> {
-    stream.write_all(request).await?;
-    stream.flush().await?;
-    let mut reply = [0; 2];
-    stream.read_exact(&mut reply).await?;
-    Ok(reply)
-}
-
-/// Runs one stage of the handshake, and describes its failure.
-async fn within<T>(
-    clock: &SharedClock,
-    timeout: Duration,
-    stage: impl Future<Output = io::Result<T>>,
-) -> Result<T, String> {
-    tokio::select! {
-        result = stage => result.map_err(|error| match error.kind() {
+        let address = self.address.clone();
+        let failure = match within(clock, timeout, handshake).await {
+            Ok(Ok(_)) => return Ok(()),
+            Ok(Err(failure)) => failure,
+            Err(reason) => return Err(Socks5Error::Destination(address, reason)),
+        };
+        Err(match failure {
+            Failure::PasswordAuthFailure(_) => Socks5Error::Login(address, "rejected the username or password"),
+            Failure::InvalidAuthValues(_) => Socks5Error::Login(address, "requires both a username and a password"),
+            Failure::AuthorizationRequired | Failure::NoAcceptableAuthMethods if self.login.is_none() => {
+                Socks5Error::Login(address, "requires a login")
+            }
+            Failure::NoAcceptableAuthMethods | Failure::UnknownAuthMethod => {
+                Socks5Error::Proxy(address, "it does not support logins with a username and password".to_owned())
+            }
+            Failure::InvalidResponseVersion => Socks5Error::Proxy(address, "its response is not SOCKS5".to_owned()),
             // OpenSSH reports an unreachable destination this way.
-            io::ErrorKind::UnexpectedEof => "the proxy closed the connection".to_owned(),
-            _ => error.to_string(),
-        }),
+            Failure::Io(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                Socks5Error::Destination(address, "the proxy closed the connection".to_owned())
+            }
+            other => Socks5Error::Destination(address, other.to_string().to_lowercase()),
+        })
+    }
+}
+
+async fn within<T>(clock: &SharedClock, timeout: Duration, stage: impl Future<Output = T>) -> Result<T, String> {
+    tokio::select! {
+        result = stage => Ok(result),
         () = clock.sleep(timeout) => Err(format!("no response within {} ms", timeout.as_millis())),
     }
 }

@@ -12,9 +12,10 @@ use serde_json::Value;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::Timestamp;
 use strandline_common::transport::SharedTransport;
+use url::form_urlencoded;
 
 use super::Secret;
-use super::http::{self, HttpUrl, form_encoded};
+use super::http::{HttpClient, HttpClientResponse, HttpProxy, HttpRequestSpec, HttpUrl, MAX_TOKEN_RESPONSE_BYTES};
 use super::tls::TlsClient;
 
 /// The fraction of its lifetime after which a token is refreshed (`sasl.login.refresh.window.factor`).
@@ -133,44 +134,79 @@ impl OAuthTokenCache {
     }
 }
 
-/// A token endpoint (`sasl.oauthbearer.token.endpoint.url`) that issues tokens for client credentials.
+/// How a token request carries the client ID and secret.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ClientAuthentication {
+    /// In the `Authorization` header.
+    Basic,
+    /// In the `Authorization` header, after URL-encoding them (`sasl.oauthbearer.header.urlencode`).
+    EncodedBasic,
+    /// In the request's form.
+    Form,
+}
+
+/// A token endpoint that issues tokens for client credentials.
 #[derive(Debug)]
 pub struct OAuthTokenEndpoint {
     /// The endpoint's URL.
     pub url: HttpUrl,
     /// The TLS client, for an `https` URL.
     pub tls: Option<TlsClient>,
+    /// The HTTP proxy through which the endpoint is reached.
+    pub proxy: Option<HttpProxy>,
     /// The OAuth client ID.
     pub client_id: String,
     /// The OAuth client secret.
     pub client_secret: Secret,
     /// The OAuth scope to request.
     pub scope: Option<String>,
-    /// Whether to URL-encode the client ID and secret (`sasl.oauthbearer.header.urlencode`).
-    pub url_encodes_credentials: bool,
+    /// How the client ID and secret are sent.
+    pub authentication: ClientAuthentication,
     /// How long a request may take.
     pub timeout: Duration,
+}
+
+impl OAuthTokenEndpoint {
+    /// Returns the headers and the form of a token request.
+    fn request(&self) -> (Vec<(&'static str, String)>, String) {
+        let mut headers = vec![("accept", "application/json".to_owned())];
+        let mut form = form_urlencoded::Serializer::new(String::new());
+        form.append_pair("grant_type", "client_credentials");
+
+        let [id, secret] = [self.client_id.as_str(), self.client_secret.reveal()];
+        let encode = |text: &str| form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>();
+        let basic =
+            |id: &str, secret: &str| ("authorization", format!("Basic {}", STANDARD.encode(format!("{id}:{secret}"))));
+        match self.authentication {
+            ClientAuthentication::Basic => headers.push(basic(id, secret)),
+            ClientAuthentication::EncodedBasic => headers.push(basic(&encode(id), &encode(secret))),
+            ClientAuthentication::Form => {
+                form.append_pair("client_id", id).append_pair("client_secret", secret);
+            }
+        }
+
+        form.extend_pairs(self.scope.iter().map(|scope| ("scope", scope)));
+        (headers, form.finish())
+    }
 }
 
 impl OAuthTokenSource for OAuthTokenEndpoint {
     fn fetch<'a>(&'a self, transport: &'a SharedTransport, clock: &'a SharedClock) -> OAuthTokenFuture<'a> {
         Box::pin(async move {
-            let encode = |text: &str| if self.url_encodes_credentials { form_encoded(text) } else { text.to_owned() };
-            let credentials = format!("{}:{}", encode(&self.client_id), encode(self.client_secret.reveal()));
-            let headers = [
-                ("authorization", format!("Basic {}", STANDARD.encode(credentials))),
-                ("accept", "application/json".to_owned()),
-            ];
+            let (headers, form) = self.request();
+            let body = Some(("application/x-www-form-urlencoded", form.as_bytes()));
+            let request = HttpRequestSpec {
+                method: "POST",
+                headers: &headers,
+                body,
+                max_response_bytes: MAX_TOKEN_RESPONSE_BYTES,
+            };
 
-            let scope = self.scope.as_deref().map(|scope| format!("&scope={}", form_encoded(scope)));
-            let form = format!("grant_type=client_credentials{}", scope.unwrap_or_default());
-
+            let client = HttpClient::new(transport.clone(), self.tls.clone(), self.proxy.clone());
             let retriable_error =
                 |message| OAuthTokenError { message: format!("the token endpoint at {message}"), retriable: true };
             let response = tokio::select! {
-                response = http::send(transport, self.tls.as_ref(), &self.url, &headers, Some(&form)) => {
-                    response.map_err(|error| retriable_error(error.0))?
-                }
+                response = client.send(&self.url, request) => response.map_err(|error| retriable_error(error.0))?,
                 () = clock.sleep(self.timeout) => {
                     return Err(retriable_error(format!("{} did not respond within {:?}", self.url.host, self.timeout)));
                 }
@@ -181,11 +217,7 @@ impl OAuthTokenSource for OAuthTokenEndpoint {
 }
 
 /// Parses a token endpoint's response.
-pub fn token_of(
-    host: &str,
-    response: &http::HttpClientResponse,
-    now: Timestamp,
-) -> Result<OAuthToken, OAuthTokenError> {
+fn token_of(host: &str, response: &HttpClientResponse, now: Timestamp) -> Result<OAuthToken, OAuthTokenError> {
     let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     if !matches!(response.status, 200 | 201) {
         let detail = |name: &str| body.get(name).and_then(Value::as_str).map(|text| format!(": {text}"));
@@ -278,8 +310,9 @@ mod tests {
 
     #[test]
     fn token_endpoint_response_yields_token_or_error() {
-        let answer =
-            |status, body: &str| token_of("idp", &http::HttpClientResponse { status, body: body.into() }, 1000);
+        let answer = |status, body: &str| {
+            token_of("idp", &HttpClientResponse { status, body: body.to_owned().into(), ..Default::default() }, 1000)
+        };
         let token = answer(200, r#"{"access_token": "t", "expires_in": 60}"#).unwrap();
         assert_eq!((token.value.reveal(), token.expires_at), ("t", Some(61_000)));
         let refused = answer(401, r#"{"error": "invalid_client", "error_description": "who"}"#).unwrap_err();
@@ -291,7 +324,7 @@ mod tests {
     #[test]
     fn only_transient_endpoint_statuses_are_retriable() {
         let is_retriable = |status: &u16| {
-            let refused = http::HttpClientResponse { status: *status, body: Vec::new() };
+            let refused = HttpClientResponse { status: *status, ..Default::default() };
             token_of("idp", &refused, 1000).unwrap_err().retriable
         };
         assert!([408, 429, 500, 502, 503, 504].iter().all(is_retriable));

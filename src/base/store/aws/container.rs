@@ -46,7 +46,7 @@ async fn request(url: &Url, token: Option<&str>) -> reqwest::Result<bytes::Bytes
 
 fn parse(body: &[u8]) -> Result<LoadedCredentials, String> {
     let document: Value = serde_json::from_slice(body).map_err(|_| "its response is not JSON")?;
-    LoadedCredentials::from_json(&document, "Token")
+    LoadedCredentials::from_json(&document)
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! The S3 client and its credentials.
 
 mod container;
-mod process;
 mod profile;
 mod refresh;
+mod sdk_client;
 mod signing;
 mod source;
 
@@ -62,11 +62,17 @@ impl S3Client {
             }
         };
 
+        complete_endpoint_settings(&mut settings, url);
+
         let provider = match source.clone() {
             CredentialSource::AccessKey => Some(access_key_provider(url, options).map_err(no_keys)?),
             CredentialSource::Profile => Some(profile_provider(files, profile_name.to_owned())),
-            CredentialSource::Process(command) => {
-                let load = move || process::run(&command);
+            CredentialSource::ProfileProvider => {
+                let name = profile_name.to_owned();
+                let region = settings.get(Key::Region).unwrap_or_default().to_owned();
+                let load = move || {
+                    files.read(&name)?.ok_or_else(|| format!("AWS profile {name:?} was removed"))?.log_in(&region)
+                };
                 Some(RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load))
             }
             CredentialSource::ContainerEndpoint(uri) => {
@@ -81,8 +87,6 @@ impl S3Client {
             | CredentialSource::Container
             | CredentialSource::InstanceMetadata => None,
         };
-
-        complete_endpoint_settings(&mut settings, url);
 
         let refused = |source| OpenStoreError::Refused { url: url.to_owned(), source };
         let mut builder = AmazonS3Builder::new()
@@ -112,9 +116,9 @@ impl S3Client {
         Ok(S3Client { objects: Arc::new(objects), settings, source })
     }
 
-    /// Runs the `credential_process`, if there is one and its credentials are not cached.
+    /// Runs the profile's provider, if there is one and its credentials are not cached.
     pub(crate) async fn log_in(&self) -> object_store::Result<()> {
-        if let CredentialSource::Process(_) = self.source {
+        if self.source == CredentialSource::ProfileProvider {
             self.objects.credentials().get_credential().await?;
         }
         Ok(())

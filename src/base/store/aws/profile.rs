@@ -1,13 +1,26 @@
-//! Profiles in AWS's shared credentials and config files.
+//! Profiles in AWS's shared credentials and config files. `aws-config` parses them, and obtains their credentials.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, UNIX_EPOCH};
 
+use aws_config::Region;
+use aws_config::profile::{ProfileFileCredentialsProvider, ProfileSet};
+use aws_config::provider_config::ProviderConfig;
+use aws_credential_types::provider::ProvideCredentials;
+use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
+use aws_runtime::env_config::property::PropertiesKey;
+use aws_types::os_shim_internal::{Env, Fs};
+use futures_util::FutureExt;
 use object_store::aws::AwsCredential;
 
-/// The settings in one section of a file. A nested setting is named `parent.child`.
-type AwsProfileSection = BTreeMap<String, String>;
+use super::refresh::LoadedCredentials;
+use super::sdk_client::sdk_client;
+
+/// How long obtaining credentials may take. A `credential_process` may have to wait for an interactive login.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The settings with which a profile obtains credentials instead of containing them.
+const PROVIDERS: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "credential_process"];
 
 /// The locations of the shared files.
 #[derive(Debug, Clone, Default)]
@@ -37,14 +50,14 @@ impl AwsConfigPaths {
     pub(super) fn read(&self, name: &str) -> Result<Option<AwsProfile>, String> {
         let credentials = read_optional(self.credentials.as_deref())?;
         let config = read_optional(self.config.as_deref())?;
-        Ok(AwsProfile::parse(name, &credentials, &config))
+        AwsProfile::parse(name, &credentials, &config)
     }
 }
 
 fn read_optional(path: Option<&Path>) -> Result<String, String> {
     let Some(path) = path else { return Ok(String::new()) };
     match std::fs::read(path) {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Ok(bytes) => Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
         Err(error) => Err(format!("cannot read {}: {error}", path.display())),
     }
@@ -52,98 +65,93 @@ fn read_optional(path: Option<&Path>) -> Result<String, String> {
 
 /// One profile. It has no `Debug`, because it contains secrets.
 pub(super) struct AwsProfile {
-    credentials: AwsProfileSection,
-    config: AwsProfileSection,
-    /// The `[services NAME]` section that the profile refers to.
-    services: AwsProfileSection,
+    name: String,
+    files: EnvConfigFiles,
+    profiles: ProfileSet,
 }
 
 impl AwsProfile {
-    /// Extracts a profile from the contents of both files.
-    pub(super) fn parse(name: &str, credentials_file: &str, config_file: &str) -> Option<AwsProfile> {
-        let credentials = sections(credentials_file).remove(name);
-        let mut config_sections = sections(config_file);
-        // The config file titles a profile `[profile NAME]`, but also accepts a plain `[default]`.
-        let mut config = config_sections.remove(&format!("profile {name}"));
-        if name == "default" {
-            config = config.or_else(|| config_sections.remove(name));
-        }
-        if credentials.is_none() && config.is_none() {
-            return None;
-        }
+    /// Extracts a profile from the contents of both files. Returns `None` if neither defines it.
+    pub(super) fn parse(name: &str, credentials_file: &str, config_file: &str) -> Result<Option<AwsProfile>, String> {
+        let files = EnvConfigFiles::builder()
+            .with_contents(EnvConfigFileKind::Config, config_file)
+            .with_contents(EnvConfigFileKind::Credentials, credentials_file)
+            .build();
 
-        let config = config.unwrap_or_default();
-        let services = config.get("services").and_then(|name| config_sections.remove(&format!("services {name}")));
-        Some(AwsProfile {
-            credentials: credentials.unwrap_or_default(),
-            config,
-            services: services.unwrap_or_default(),
-        })
+        // The files are already in memory, so loading them never waits.
+        let file_system = Fs::from_slice(&[]);
+        let environment = Env::from_slice(&[]);
+        let loaded = aws_config::profile::load(&file_system, &environment, &files, Some(name.to_owned().into()));
+        let loaded = loaded.now_or_never().ok_or("the AWS profiles were not loaded")?;
+        let profiles = loaded.map_err(|error| format!("cannot read the AWS profiles: {}", describe(&error)))?;
+        Ok(profiles.get_profile(name).is_some().then(|| AwsProfile { name: name.to_owned(), files, profiles }))
     }
 
     /// Returns a setting. The credentials file overrides the config file.
     pub(super) fn get(&self, name: &str) -> Option<&str> {
-        self.credentials.get(name).or_else(|| self.config.get(name)).map(String::as_str)
+        self.profiles.get(name).filter(|value| !value.is_empty())
     }
 
     /// Returns the S3 endpoint.
     pub(super) fn endpoint(&self) -> Option<&str> {
-        self.services.get("s3.endpoint_url").map(String::as_str).or_else(|| self.get("endpoint_url"))
+        let for_s3 = self.get("services").and_then(|services| {
+            let section = PropertiesKey::builder().section_key("services").section_name(services);
+            self.profiles
+                .other_sections()
+                .get(&section.property_name("s3").sub_property_name("endpoint_url").build().ok()?)
+        });
+        for_s3.map(String::as_str).or_else(|| self.get("endpoint_url"))
     }
 
-    /// Returns the access key. All its parts come from the same file.
+    /// Returns whether the profile uses a role, SSO or a process.
+    pub(super) fn has_provider(&self) -> bool {
+        PROVIDERS.iter().any(|setting| self.get(setting).is_some())
+    }
+
+    /// Returns the access key that the profile contains.
     pub(super) fn access_key(&self) -> Option<AwsCredential> {
-        access_key(&self.credentials).or_else(|| access_key(&self.config))
+        Some(AwsCredential {
+            key_id: self.get("aws_access_key_id")?.to_owned(),
+            secret_key: self.get("aws_secret_access_key")?.to_owned(),
+            token: self.get("aws_session_token").map(str::to_owned),
+        })
     }
 
-    /// Returns `credential_process`, unless an access key in the credentials file takes precedence.
-    pub(super) fn process(&self) -> Option<&str> {
-        if access_key(&self.credentials).is_some() { None } else { self.get("credential_process") }
+    /// Obtains credentials from the profile's provider. Must be called on one of the runtime's blocking threads.
+    pub(super) fn log_in(&self, region: &str) -> Result<LoadedCredentials, String> {
+        let region = Some(Region::new(region.to_owned()));
+        let config = ProviderConfig::without_region().with_region(region).with_http_client(sdk_client());
+        let provider = ProfileFileCredentialsProvider::builder()
+            .configure(&config)
+            .profile_files(self.files.clone())
+            .profile_name(&self.name)
+            .build();
+
+        let loading = async { tokio::time::timeout(TIMEOUT, provider.provide_credentials()).await };
+        let failure = |reason: String| format!("cannot get the credentials of AWS profile {:?}: {reason}", self.name);
+        let loaded = tokio::runtime::Handle::current().block_on(loading);
+        let loaded = loaded.map_err(|_| failure(format!("no result within {} s", TIMEOUT.as_secs())))?;
+        let credentials = loaded.map_err(|error| failure(describe(&error)))?;
+
+        let credential = AwsCredential {
+            key_id: credentials.access_key_id().to_owned(),
+            secret_key: credentials.secret_access_key().to_owned(),
+            token: credentials.session_token().map(str::to_owned),
+        };
+        let expiry = credentials.expiry().map(|expiry| expiry.duration_since(UNIX_EPOCH).unwrap_or_default());
+        Ok(LoadedCredentials {
+            credential,
+            expires_at: expiry.and_then(|since_1970| since_1970.as_millis().try_into().ok()),
+        })
     }
 }
 
-fn access_key(section: &AwsProfileSection) -> Option<AwsCredential> {
-    Some(AwsCredential {
-        key_id: section.get("aws_access_key_id")?.clone(),
-        secret_key: section.get("aws_secret_access_key")?.clone(),
-        token: section.get("aws_session_token").cloned(),
-    })
-}
-
-/// Parses AWS's INI dialect, in which a setting without a value is followed by indented nested settings.
-fn sections(text: &str) -> BTreeMap<String, AwsProfileSection> {
-    let mut sections: BTreeMap<String, AwsProfileSection> = BTreeMap::new();
-    let mut title = String::new();
-    // The name and indentation of the setting whose nested settings are being read.
-    let mut parent: Option<(String, usize)> = None;
-    for line in text.trim_start_matches('\u{feff}').lines() {
-        let content = line.trim();
-        if content.starts_with(['#', ';']) {
-            continue;
-        }
-
-        if let Some((header, _)) = content.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
-            title = header.replace(['"', '\''], "").split_whitespace().collect::<Vec<_>>().join(" ");
-            sections.entry(title.clone()).or_default();
-            parent = None;
-            continue;
-        }
-
-        let Some((name, value)) = content.split_once('=') else { continue };
-        let indent = line.len() - line.trim_start().len();
-        parent = parent.filter(|(_, parent_indent)| indent > *parent_indent);
-
-        let mut name = name.trim().to_ascii_lowercase();
-        if let Some((parent_name, _)) = &parent {
-            name = format!("{parent_name}.{name}");
-        }
-        if value.is_empty() {
-            parent.get_or_insert((name, indent));
-        } else {
-            sections.entry(title.clone()).or_default().insert(name, value.trim().to_owned());
-        }
-    }
-    sections
+/// Formats an error with its causes, omitting repetitions.
+fn describe(error: &dyn std::error::Error) -> String {
+    let mut causes: Vec<String> =
+        std::iter::successors(Some(error), |cause| cause.source()).map(ToString::to_string).collect();
+    causes.dedup();
+    causes.join(": ").trim_end().to_owned()
 }
 
 #[cfg(test)]
@@ -151,11 +159,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_profile_combines_both_files_without_mixing_their_keys() {
-        let credentials = "\u{feff}[my work]\r\nAWS_ACCESS_KEY_ID=id\r\naws_secret_access_key = a=b\r\n";
-        let config = "[profile \"my work\"] # comment\nregion = outer\n; region = no\ns3 =\n  region = inner\n\
-                      aws_session_token = other\nservices = local\n[services local]\ns3 =\n  endpoint_url = url\n";
-        let profile = AwsProfile::parse("my work", credentials, config).unwrap();
+    fn a_profile_combines_both_files() {
+        let credentials = "[work]\r\nAWS_ACCESS_KEY_ID=id\r\naws_secret_access_key = a=b\r\n";
+        let config = "[profile work] # comment\nregion = outer\n; region = no\ns3 =\n  region = inner\n\
+                      services = local\n[services local]\ns3 =\n  endpoint_url = url\n";
+        let profile = AwsProfile::parse("work", credentials, config).unwrap().unwrap();
         let expected = AwsCredential { key_id: "id".to_owned(), secret_key: "a=b".to_owned(), token: None };
         assert_eq!(profile.access_key(), Some(expected));
         assert_eq!(profile.get("region"), Some("outer"));
@@ -164,7 +172,7 @@ mod tests {
 
     #[test]
     fn only_the_default_profile_may_omit_the_prefix_in_the_config_file() {
-        assert!(AwsProfile::parse("default", "", "[default]").is_some());
-        assert!(AwsProfile::parse("work", "", "[work]").is_none());
+        assert!(AwsProfile::parse("default", "", "[default]").unwrap().is_some());
+        assert!(AwsProfile::parse("work", "", "[work]").unwrap().is_none());
     }
 }

@@ -20,8 +20,8 @@ pub(super) enum CredentialSource {
     InstanceMetadata,
     /// An access key in the shared files.
     Profile,
-    /// The command line of a `credential_process`.
-    Process(String),
+    /// A profile's role, SSO login or `credential_process`.
+    ProfileProvider,
     /// The URI of a container credentials endpoint that has no token file.
     ContainerEndpoint(String),
 }
@@ -74,26 +74,11 @@ pub(super) fn from_profile(
         return Ok(CredentialSource::WebIdentity);
     }
 
-    let unsupported = |feature: &str| {
-        let name = name.unwrap_or("default");
-        format!(
-            "AWS profile {name:?} uses {feature}, which requires the AWS CLI: select a second profile that contains \
-             `credential_process = aws configure export-credentials --profile {name} --format process`"
-        )
-    };
-
-    // Any other credentials in such a profile belong to a different identity than the role.
-    if profile.get("role_arn").is_some() {
-        return Err(unsupported("role_arn"));
-    }
-    if let Some(command) = profile.process() {
-        return Ok(CredentialSource::Process(command.to_owned()));
+    if profile.has_provider() {
+        return Ok(CredentialSource::ProfileProvider);
     }
     if profile.access_key().is_some() {
         return Ok(CredentialSource::Profile);
-    }
-    if profile.get("sso_session").or(profile.get("sso_start_url")).is_some() {
-        return Err(unsupported("SSO"));
     }
 
     match name {
@@ -159,31 +144,23 @@ mod tests {
 
     fn choose(credentials: &str, config: &str) -> Result<CredentialSource, String> {
         let profile =
-            AwsProfile::parse("work", &format!("[work]\n{credentials}"), &format!("[profile work]\n{config}"));
+            AwsProfile::parse("work", &format!("[work]\n{credentials}"), &format!("[profile work]\n{config}"))?;
         from_profile(&mut CloudClientSettings::parse(""), Some("work"), profile.as_ref())
     }
 
     #[test]
-    fn sources_within_a_profile_have_the_precedence_of_the_aws_cli() {
+    fn a_provider_takes_precedence_over_the_access_key_of_its_profile() {
         assert_eq!(choose(KEY, "role_arn=r\nweb_identity_token_file=f"), Ok(CredentialSource::WebIdentity));
-        assert_eq!(choose(KEY, "credential_process=run"), Ok(CredentialSource::Profile));
-        assert_eq!(
-            choose("", &format!("{KEY}credential_process=run")),
-            Ok(CredentialSource::Process("run".to_owned()))
-        );
+        for provider in ["credential_process=run", "role_arn=r\nsource_profile=work", "sso_session=company"] {
+            assert_eq!(choose(KEY, provider), Ok(CredentialSource::ProfileProvider));
+        }
         assert_eq!(choose("", KEY), Ok(CredentialSource::Profile));
     }
 
     #[test]
-    fn roles_and_sso_point_to_credential_process() {
-        for chosen in [choose(KEY, "role_arn=r\nsource_profile=work"), choose("", "sso_session=company")] {
-            assert!(chosen.unwrap_err().contains("export-credentials --profile work"));
-        }
-    }
-
-    #[test]
     fn a_profile_supplies_only_the_settings_that_are_missing() {
-        let profile = AwsProfile::parse("default", "", &format!("[default]\n{KEY}region=far\nendpoint_url=url"));
+        let profile =
+            AwsProfile::parse("default", "", &format!("[default]\n{KEY}region=far\nendpoint_url=url")).unwrap();
         let mut settings = CloudClientSettings::parse("region=near");
         from_profile(&mut settings, None, profile.as_ref()).unwrap();
         assert_eq!(settings.get(Key::Region), Some("near"));

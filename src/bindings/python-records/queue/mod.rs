@@ -206,7 +206,7 @@ impl NativeQueue {
                 return Ok(Some(job));
             }
             let arrival = wait_for_job(slf.get().queue()?.clone(), slf.get().idle_timeout, deadline);
-            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
+            if runtime::wait(slf.py(), arrival)?.map_err(errors::client)? != ShareConsumerPollStatus::Message {
                 slf.get().source.failure().check()?;
                 return Ok(None);
             }
@@ -228,7 +228,7 @@ impl NativeQueue {
         let mut deadline = None;
         Ok(Coroutine::new(name, slf, move |py| {
             if let Some(waited) = running.take() {
-                if waited.output()?.map_err(errors::client)? != ShareConsumerPollStatus::Job {
+                if waited.output()?.map_err(errors::client)? != ShareConsumerPollStatus::Message {
                     native.get().source.failure().check()?;
                     return match current {
                         Some(_) => Err(PyStopAsyncIteration::new_err(())),

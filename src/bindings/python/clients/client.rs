@@ -161,7 +161,7 @@ impl Client {
         };
         let closing = Call::raw(closing, move |py, released: Result<(), UncleanStopError>| {
             closed.end_close(py, reporting)?;
-            released.map_err(|error| errors::unclean_stop(error.0))?;
+            released?;
             Ok(py.None())
         });
         Ok(closing.uncancellable().after_callbacks(callbacks))

@@ -204,10 +204,12 @@ macro_rules! creates_jobs {
             ///     changed groups. Most ``GROUP BY`` queries are incremental without it. The view stops if it detects
             ///     that the groups are not independent.
             /// every : float, str or timedelta, optional
-            ///     Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
+            ///     Also run a full refresh at this interval. Defaults to 10 seconds if the query depends on the current
+            ///     time, as with `now()` or a sliding `start`.
             /// start : position, optional
             ///     Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC`
-            ///     inputs ignore this option.
+            ///     inputs ignore this option. By default, the view stops if retention has deleted input records. Pass
+            ///     "earliest" to cover only the records that remain.
             /// params : list or dict, optional
             ///     Values for the query's `?` or `$name` placeholders.
             /// partitions : int or list of int, optional
@@ -300,8 +302,10 @@ macro_rules! creates_jobs {
             /// every : float, str or timedelta, default "1m"
             ///     The longest time that a change waits before it is written. A topic export writes sooner if about 128
             ///     MB of records accumulate.
-            /// start : position, default "earliest"
-            ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+            /// start : position, optional
+            ///     Where the first run starts in a topic: "earliest", "latest", a time, or offsets. By default, it
+            ///     starts at the earliest records, and an export without `key` raises if the target contains another
+            ///     writer's rows.
             /// errors : {"raise", "reject"}, default "raise"
             ///     Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
             /// columns : list of str, or dict of str to str, optional
@@ -337,7 +341,7 @@ macro_rules! creates_jobs {
             #[pyo3(
                 signature = (name, topic, target, **options),
                 text_signature = "($self, name, topic, target, *, format='parquet', schema=None, partition_by=None, \
-                                  key=None, every='1m', start='earliest', errors='raise', columns=None, \
+                                  key=None, every='1m', start=None, errors='raise', columns=None, \
                                   partitions=None, key_format='text', key_schema=None, value_format='auto', \
                                   storage_options=None)"
             )]

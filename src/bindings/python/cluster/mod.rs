@@ -204,7 +204,7 @@ impl Cluster {
         };
         let closing = Call::raw(closing, move |py, closed: Result<(), UncleanStopError>| match closed {
             Ok(()) => closed_source.end_close(py, reporting).map(|()| py.None()),
-            Err(error) => closed_source.end_close(py, Reporting::Log).and(Err(errors::unclean_stop(error.0))),
+            Err(error) => closed_source.end_close(py, Reporting::Log).and(Err(error.into())),
         });
         Ok(closing.uncancellable().after_callbacks(callbacks))
     }

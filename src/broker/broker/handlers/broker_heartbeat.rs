@@ -91,7 +91,7 @@ pub(super) async fn handle(
             let reports = request.damaged_replicas.iter().map(integrity::decode_report).collect();
             let repairs = active_controller.plan_repairs(id, reports).await;
             if !status.is_fenced {
-                let ends = request.reports_log_ends.then(|| request.log_ends.iter().map(log_end).collect());
+                let ends = request.log_ends.iter().map(log_end).collect();
                 active_controller.recover_partitions((id, heartbeat.epoch), ends).await;
                 active_controller.record_disk_state(id, request.is_full).await;
             }

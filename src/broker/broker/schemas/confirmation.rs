@@ -84,8 +84,7 @@ impl SchemaRegistry {
             body: self.node.id.to_be_bytes().to_vec().into(),
             ..Default::default()
         };
-        // An earlier release rejects the method with a 4xx status. During that upgrade, the lease alone must suffice.
-        self.broker_channel.send_request(follower, &request).await.is_ok_and(|response| response.status != 0)
+        self.broker_channel.send_request(follower, &request).await.is_ok_and(|response| response.status == 200)
     }
 
     /// Handles a [`CONFIRM_METHOD`] request. Returns `None` if the sender is not the leader.

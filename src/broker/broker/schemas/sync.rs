@@ -239,8 +239,6 @@ impl SchemaRegistry {
 
             let changes = match response.status {
                 200 => SchemaChanges::decode(response.body).ok_or(ErrorCode::CORRUPT_MESSAGE)?,
-                // The leader runs an earlier release, which does not know this method.
-                400..500 => return Ok(ResponseSource::Leader),
                 500.. => return Err(ErrorCode::KAFKA_STORAGE_ERROR),
                 _ => return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             };

@@ -50,7 +50,9 @@ pub use handover::{Leadership, replaced_leader};
 pub use heartbeat::{BrokerHeartbeatState, BrokerStatus, heartbeat, register_session};
 pub use min_isr::{default_min_in_sync, leader_min_in_sync, min_in_sync_feature, remove_copied_min_in_sync};
 pub use reassign::{ReassignmentTarget, complete_reassignments, reassign};
-pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, elect_last_leader, leaderless};
+#[cfg(any(test, feature = "test-util"))]
+pub use recovery::elect_last_leader;
+pub use recovery::{LeaderlessPartition, ReportedReplicaLogEnd, ReportedReplicaLogEnds, leaderless};
 pub use repair::{CorruptReplicaReport, CorruptReplicaReports, ReplicaRepairAction};
 pub use replicas::{add_default_replicas, add_replicas, default_replication_factor, topics_awaiting_replicas};
 pub use scram::{AlterScramResults, NewScramCredential, ScramCredentialChange, alter_scram, credential_record};

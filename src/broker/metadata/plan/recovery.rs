@@ -205,8 +205,9 @@ impl ReportedReplicaLogEnds {
     }
 }
 
-/// Elects broker `id` for the partitions that need recovery and that it last led. Used for brokers of older releases,
-/// which do not report log ends.
+/// Elects broker `id` for the partitions that need recovery and that it last led. This can lose records, so only tests
+/// use it.
+#[cfg(any(test, feature = "test-util"))]
 pub fn elect_last_leader(image: &MetadataImage, id: NodeId) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     for topic in image.topics() {

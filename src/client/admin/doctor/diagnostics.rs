@@ -12,6 +12,7 @@ use strandline_connection::{ClientError, Result};
 use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 use strandline_network::offsets::CommittedOffset;
 use strandline_protocol::ErrorCode;
+use strandline_security::sasl::SaslMechanism;
 
 use super::report::DiagnosticReport;
 use super::{addresses, groups, jobs, nodes, quorum, reader, topics, transactions};
@@ -217,17 +218,17 @@ impl ConnectivityCheck {
 }
 
 impl ConnectivityFailure {
-    /// Classifies the error of a connection attempt that failed at `stage`.
-    pub(super) fn new(error: &ClientError, stage: ConnectStage) -> ConnectivityFailure {
+    /// Classifies the error of a connection attempt that failed at `stage`. `mechanism` is the client's.
+    pub(super) fn new(
+        error: &ClientError,
+        stage: ConnectStage,
+        mechanism: Option<SaslMechanism>,
+    ) -> ConnectivityFailure {
         match error {
             ClientError::Timeout { .. } => ConnectivityFailure::Silent(stage),
             ClientError::Tls { cause, .. } => ConnectivityFailure::Tls(cause.clone()),
             ClientError::Disconnected { cause, .. } if stage == ConnectStage::ReachingProxy => {
                 ConnectivityFailure::Other(cause.clone())
-            }
-            // There is no `io::ErrorKind` for DNS failures, so match on the message.
-            ClientError::Disconnected { cause, .. } if cause.contains("lookup address") => {
-                ConnectivityFailure::Unresolved
             }
             ClientError::Disconnected { kind: Some(io::ErrorKind::ConnectionRefused), .. } => {
                 ConnectivityFailure::Refused
@@ -246,7 +247,7 @@ impl ConnectivityFailure {
             ClientError::Disconnected { cause, .. } => ConnectivityFailure::Other(cause.clone()),
             ClientError::Kafka { code, context, message } if stage == ConnectStage::LoggingIn => {
                 let reason = message.as_deref().unwrap_or(code.message()).trim_end_matches('.');
-                let is_kerberos = ["Kerberos", "KDC", "keytab", "ticket"].iter().any(|word| reason.contains(word));
+                let is_kerberos = mechanism == Some(SaslMechanism::Gssapi);
                 let advice = match *code {
                     ErrorCode::SASL_AUTHENTICATION_FAILED if !is_kerberos => "; check the username and password",
                     _ => "",

@@ -199,7 +199,16 @@ impl<'a> DiagnosticsCollector<'a> {
                     self.network.adopt_connection(host, port, connection);
                     None
                 }
-                Err(error) => Some(ConnectivityFailure::new(&error, *stage.lock())),
+                Err(error) => {
+                    let stage = *stage.lock();
+                    // There is no `io::ErrorKind` for DNS failures, so repeat the lookup.
+                    if stage == ConnectStage::Connecting && connector.transport.resolve(host).await.is_err() {
+                        Some(ConnectivityFailure::Unresolved)
+                    } else {
+                        let mechanism = connector.security.login.as_ref().map(|login| login.mechanism);
+                        Some(ConnectivityFailure::new(&error, stage, mechanism))
+                    }
+                }
             },
             () = self.wait(CONNECT_TIMEOUT) => Some(ConnectivityFailure::Silent(*stage.lock())),
         };

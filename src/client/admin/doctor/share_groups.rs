@@ -18,17 +18,17 @@ pub(super) fn add_findings(
     }
 
     let mut topics = Vec::new();
-    let mut jobs: Vec<&SharePartitionBacklog> = Vec::new();
+    let mut backlogs: Vec<&SharePartitionBacklog> = Vec::new();
     let mut lag: i64 = 0;
     for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_scope && topic.metadata.is_ok()) {
-        let count_before = jobs.len();
+        let count_before = backlogs.len();
         for (name, backlog) in group.first_sample.backlog.iter().filter(|(name, _)| name.topic == topic.name) {
             lag += backlog.lag.or_else(|| group.unread_counts.get(name).copied()).unwrap_or(0);
-            jobs.push(backlog);
+            backlogs.push(backlog);
         }
 
         let mut assigned = described.members.iter().flat_map(|member| &member.assignment);
-        if jobs.len() > count_before {
+        if backlogs.len() > count_before {
             topics.push(topic.name.as_str());
         } else if diagnostics.has_named_topics && !assigned.any(|partition| partition.topic == topic.name) {
             let text = format!("Share group {id} has never read topic {}: check the topics of its queue.", topic.name);
@@ -50,7 +50,7 @@ pub(super) fn add_findings(
         );
         report.problem(DiagnosticCode::GroupWithoutMembers, text);
     } else {
-        let locked: Option<i64> = jobs.iter().map(|jobs| jobs.locked).sum();
+        let locked: Option<i64> = backlogs.iter().map(|backlog| backlog.locked).sum();
         let breakdown = locked.map(|locked| format!(": {} waiting, {locked} locked", (lag - locked).max(0)));
         let members = counted(described.members.len(), "member");
         let text = format!(
@@ -60,7 +60,7 @@ pub(super) fn add_findings(
         report.fine(DiagnosticCode::GroupLag, text);
     }
 
-    let given_up: i64 = jobs.iter().filter_map(|jobs| jobs.given_up).sum();
+    let given_up: i64 = backlogs.iter().filter_map(|backlog| backlog.given_up).sum();
     if given_up > 0 {
         let text = format!(
             "Share group {id} has discarded {} since the brokers started: if it has a dead-letter topic, `strandline \

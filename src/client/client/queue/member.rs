@@ -119,8 +119,8 @@ impl ShareConsumerInner {
     /// Sends a heartbeat if one is due, and resolves the partition leaders. Returns how long to wait before the next
     /// call.
     ///
-    /// While the caller takes no jobs, other members should read this member's partitions. A member that holds no locks
-    /// therefore leaves the group. A member with a long-running job stays to keep its lock, but unsubscribes unless it
+    /// While the caller takes no messages, other members should read this member's partitions. A member that holds no locks
+    /// therefore leaves the group. A member with a long-running message stays to keep its lock, but unsubscribes unless it
     /// is assigned all partitions.
     async fn advance(self: &Arc<Self>, member: &mut ShareMembership) -> Result<Duration> {
         let clock = &self.network.connector().clock;
@@ -132,7 +132,7 @@ impl ShareConsumerInner {
             (state.demand.lapses_at(), has_locks, state.assigned.len())
         };
 
-        // Demand lapses when the caller has not asked for a job for a while.
+        // Demand lapses when the caller has not asked for a message for a while.
         let has_demand_lapsed = demand_lapses_at.is_some_and(|demand_lapses_at| demand_lapses_at <= clock.monotonic());
         if has_demand_lapsed && !has_locks {
             self.leave(member).await;

@@ -3,7 +3,7 @@
 //! | module | contents |
 //! |---|---|
 //! | this module | [`ShareConsumer`]: taking and acknowledging records |
-//! | `state` | I/O-free state for prefetched records and the choice of the next job |
+//! | `state` | I/O-free state for prefetched records and the choice of the next message |
 //! | `records` | prefetched records, which stay compressed beyond a byte budget |
 //! | `member` | heartbeats, the assignment, and starting a reader per leader |
 //! | `start` | the start position and isolation level, which are group configs |
@@ -13,13 +13,13 @@
 //! | `releases` | I/O-free state for the backoff of released records |
 //! | `delivery_limit` | the rules that keep the group's delivery limit from dropping a record |
 //! | `demand` | I/O-free state that decides how many records to prefetch |
-//! | `stalls` | the task that warns when a slow job stalls its partition |
+//! | `stalls` | the task that warns when a slow message stalls its partition |
 //! | `blocked` | the task that warns when an open transaction holds back the queue |
 //! | [`redrive`] | sending dead letters back to their topics |
 //! | `other_readers` | the warning that other groups receive those records too |
 //!
-//! A broker locks each record (a "job") for one member, and redelivers it to another member if it is not acknowledged
-//! in time. The locks of long-running jobs are renewed automatically.
+//! A broker locks each record (a "message") for one member, and redelivers it to another member if it is not acknowledged
+//! in time. The locks of long-running messages are renewed automatically.
 
 mod blocked;
 mod delivery_limit;
@@ -54,7 +54,7 @@ use crate::metrics::QueueSnapshot;
 use crate::{ClientError, ConnectionFactory, Result};
 use state::ShareConsumerState;
 
-/// How often a waiting caller rechecks whether the group has been joined or a suspect job can be taken.
+/// How often a waiting caller rechecks whether the group has been joined or a suspect message can be taken.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A topic id and a partition index.
@@ -100,19 +100,19 @@ impl ShareConsumerConfig {
     }
 }
 
-/// The outcome of a job.
+/// The outcome of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareRecordOutcome {
-    /// The job succeeded.
+    /// The message succeeded.
     Accept,
-    /// The job is redelivered after a backoff, however often it has been released.
+    /// The message is redelivered after a backoff, however often it has been released.
     Release,
-    /// The job cannot be processed, and the group does not redeliver it.
+    /// The message cannot be processed, and the group does not redeliver it.
     Reject,
-    /// The member is stopping or has not started the job. The job is released, and Strandline brokers do not count the
+    /// The member is stopping or has not started the message. The message is released, and Strandline brokers do not count the
     /// delivery.
     HandBack,
-    /// The job was written to a dead-letter topic. It is accepted, and Strandline brokers count it as given up.
+    /// The message was written to a dead-letter topic. It is accepted, and Strandline brokers count it as given up.
     DeadLetter,
 }
 
@@ -129,11 +129,11 @@ pub struct ShareConsumerRecord {
     /// Whether this is the last delivery attempt. If the record's member crashes, the record is not redelivered,
     /// except as described in [`ShareConsumer::keep_last_deliveries`].
     pub is_last_delivery: bool,
-    /// The job's id in this queue.
+    /// The message's id in this queue.
     pub id: ShareConsumerRecordId,
 }
 
-/// The id of a job.
+/// The id of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ShareConsumerRecordId {
     partition: PartitionId,
@@ -147,27 +147,27 @@ impl ShareConsumerRecordId {
     }
 }
 
-/// The result of waiting for a job.
+/// The result of waiting for a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ShareConsumerPollStatus {
-    /// A job has arrived.
-    Job,
-    /// No job arrived within the idle timeout.
+    /// A message has arrived.
+    Message,
+    /// No message arrived within the idle timeout.
     Nothing,
     /// The queue was closed or stopped.
     Closed,
 }
 
-/// Counts of acknowledged jobs, by outcome.
+/// Counts of acknowledged messages, by outcome.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ShareRecordOutcomeCounts {
-    /// The number of accepted jobs, including dead-lettered ones.
+    /// The number of accepted messages, including dead-lettered ones.
     pub accepted: u64,
-    /// The number of released jobs.
+    /// The number of released messages.
     pub released: u64,
-    /// The number of rejected jobs, plus the offsets skipped because their batch was corrupt.
+    /// The number of rejected messages, plus the offsets skipped because their batch was corrupt.
     pub rejected: u64,
-    /// The number of jobs whose acknowledgement came too late or was not confirmed. They may be redelivered.
+    /// The number of messages whose acknowledgement came too late or was not confirmed. They may be redelivered.
     pub late: u64,
 }
 
@@ -183,7 +183,7 @@ struct ShareConsumerInner {
     config: ShareConsumerConfig,
     member_id: String,
     state: Mutex<ShareConsumerState>,
-    /// Wakes the callers that are waiting for a job.
+    /// Wakes the callers that are waiting for a message.
     record_arrived: Notify,
     /// Wakes the callers that are waiting for the brokers to confirm all acknowledgements.
     acknowledgements_confirmed: Notify,
@@ -193,12 +193,12 @@ struct ShareConsumerInner {
     revision: watch::Sender<u64>,
 }
 
-/// Counts a caller as waiting for a job until the guard is dropped.
+/// Counts a caller as waiting for a message until the guard is dropped.
 struct ShareConsumerPollGuard<'a>(&'a ShareConsumerInner);
 
 impl ShareConsumer {
     /// Creates a queue. `values` holds the configuration common to all clients. The queue joins its group when the
-    /// first job is requested.
+    /// first message is requested.
     ///
     /// # Errors
     /// [`ClientError::Invalid`] for an invalid configuration.
@@ -240,14 +240,14 @@ impl ShareConsumer {
         &self.inner.network
     }
 
-    /// Waits for the next job. Returns `None` after the queue was closed or stopped.
+    /// Waits for the next message. Returns `None` after the queue was closed or stopped.
     ///
     /// # Errors
     /// The errors of [`ShareConsumer::wait`].
     pub async fn next(&self) -> Result<Option<ShareConsumerRecord>> {
         loop {
-            if let Some(job) = self.take() {
-                return Ok(Some(job));
+            if let Some(message) = self.take() {
+                return Ok(Some(message));
             }
             if self.wait(None).await? == ShareConsumerPollStatus::Closed {
                 return Ok(None);
@@ -255,30 +255,30 @@ impl ShareConsumer {
         }
     }
 
-    /// Returns the next job, if one has arrived.
+    /// Returns the next message, if one has arrived.
     pub fn take(&self) -> Option<ShareConsumerRecord> {
         let mut state = self.inner.state.lock();
         if state.is_stopped {
             return None;
         }
-        let job = state.take(self.inner.network.connector().clock.monotonic())?;
+        let message = state.take(self.inner.network.connector().clock.monotonic())?;
         drop(state);
         self.inner.wake_tasks();
-        Some(job)
+        Some(message)
     }
 
-    /// Declares that the caller writes every job on its last delivery to a dead-letter topic instead of processing it.
-    /// Strandline brokers then repeat that delivery until the caller has acknowledged the job.
+    /// Declares that the caller writes every message on its last delivery to a dead-letter topic instead of processing it.
+    /// Strandline brokers then repeat that delivery until the caller has acknowledged the message.
     pub fn keep_last_deliveries(&self) {
         self.inner.state.lock().delivery_limit.has_member_dead_letters = true;
     }
 
-    /// Declares that the caller processes `records` jobs at a time, so that one fetch can fill a batch.
+    /// Declares that the caller processes `records` messages at a time, so that one fetch can fill a batch.
     pub fn set_batch_size(&self, records: usize) {
         self.inner.state.lock().demand.set_batch_size(records);
     }
 
-    /// Returns a buffered job that is on its last delivery, even after [`ShareConsumer::stop`].
+    /// Returns a buffered message that is on its last delivery, even after [`ShareConsumer::stop`].
     pub fn take_last(&self) -> Option<ShareConsumerRecord> {
         self.inner.state.lock().take_last()
     }
@@ -296,12 +296,12 @@ impl ShareConsumer {
         }
     }
 
-    /// Waits until [`ShareConsumer::take`] would return a job, or until no job has arrived for `idle`. The first call
+    /// Waits until [`ShareConsumer::take`] would return a message, or until no message has arrived for `idle`. The first call
     /// joins the group.
     ///
     /// # Errors
     /// Fails if the group or its topics cannot be read, or if the delivery limit is about to drop a record. The queue
-    /// then returns no more jobs.
+    /// then returns no more messages.
     pub fn wait(&self, idle: Option<Duration>) -> BoxFuture<'_, Result<ShareConsumerPollStatus>> {
         Box::pin(async move {
             let inner = &*self.inner;
@@ -326,14 +326,14 @@ impl ShareConsumer {
                         state.heartbeat_task = Some(member::start(&self.inner));
                     }
                     if state.has_job(clock.monotonic()) {
-                        return Ok(ShareConsumerPollStatus::Job);
+                        return Ok(ShareConsumerPollStatus::Message);
                     }
                     if poll_guard.is_none() {
                         state.demand.begin_wait();
                         poll_guard = Some(ShareConsumerPollGuard(inner));
                     }
 
-                    // Start the idle timeout only once fetching has begun, because no job can arrive while joining.
+                    // Start the idle timeout only once fetching has begun, because no message can arrive while joining.
                     let idle_deadline = idle.map(|idle| state.first_fetch_at.map(|since| since.max(started_at) + idle));
                     if state.prefetched.is_empty() { idle_deadline } else { Some(None) }
                 };
@@ -357,13 +357,13 @@ impl ShareConsumer {
         })
     }
 
-    /// Acknowledges a job. Returns `false` if its lock has been lost, in which case the job may be redelivered to
+    /// Acknowledges a message. Returns `false` if its lock has been lost, in which case the message may be redelivered to
     /// another member.
-    pub fn acknowledge(&self, job: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
+    pub fn acknowledge(&self, message: ShareConsumerRecordId, decision: ShareRecordOutcome) -> bool {
         let is_in_time = {
             let mut state = self.inner.state.lock();
-            let is_in_time = state.acknowledge(job, decision, self.inner.network.connector().clock.monotonic());
-            // Do not count the job as late if closing the queue has already released it.
+            let is_in_time = state.acknowledge(message, decision, self.inner.network.connector().clock.monotonic());
+            // Do not count the message as late if closing the queue has already released it.
             state.counts.late +=
                 u64::from(!is_in_time && !state.is_closing && decision != ShareRecordOutcome::HandBack);
             is_in_time
@@ -372,13 +372,13 @@ impl ShareConsumer {
         is_in_time
     }
 
-    /// Renews a job's lock now. Locks are also renewed automatically before they expire.
-    pub fn renew(&self, job: ShareConsumerRecordId) {
-        self.inner.state.lock().locks.renew_soon(job.partition, job.offset);
+    /// Renews a message's lock now. Locks are also renewed automatically before they expire.
+    pub fn renew(&self, message: ShareConsumerRecordId) {
+        self.inner.state.lock().locks.renew_soon(message.partition, message.offset);
         self.inner.wake_tasks();
     }
 
-    /// Returns the number of jobs with each outcome. Accepted, released and rejected jobs count once a broker has
+    /// Returns the number of messages with each outcome. Accepted, released and rejected messages count once a broker has
     /// confirmed them.
     pub fn counts(&self) -> ShareRecordOutcomeCounts {
         self.inner.state.lock().counts
@@ -400,19 +400,19 @@ impl ShareConsumer {
         &self.inner.config
     }
 
-    /// Stops returning jobs. Jobs that were already taken can still be acknowledged.
+    /// Stops returning messages. Jobs that were already taken can still be acknowledged.
     pub fn stop(&self) {
         self.inner.state.lock().is_stopped = true;
         self.inner.record_arrived.notify_waiters();
     }
 
-    /// Returns whether the queue has stopped returning jobs.
+    /// Returns whether the queue has stopped returning messages.
     pub fn is_over(&self) -> bool {
         let state = self.inner.state.lock();
         state.is_stopped || state.is_closing_or_failed()
     }
 
-    /// Hands back all unacknowledged jobs, including those already taken, and stops returning jobs.
+    /// Hands back all unacknowledged messages, including those already taken, and stops returning messages.
     pub fn hand_back(&self) {
         {
             let mut state = self.inner.state.lock();
@@ -424,7 +424,7 @@ impl ShareConsumer {
         self.inner.wake_tasks();
     }
 
-    /// Sends the pending acknowledgements, releases the jobs that were taken, hands back the rest, and leaves the
+    /// Sends the pending acknowledgements, releases the messages that were taken, hands back the rest, and leaves the
     /// group. A concurrent call waits for the same shutdown.
     pub fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {

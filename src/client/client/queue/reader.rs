@@ -354,7 +354,7 @@ impl ShareConsumerInner {
         Ok(())
     }
 
-    /// Buffers a partition's newly acquired records and tracks their locks. Returns whether they include any jobs.
+    /// Buffers a partition's newly acquired records and tracks their locks. Returns whether they include any messages.
     fn buffer_acquired(
         &self,
         node: NodeId,
@@ -385,10 +385,10 @@ impl ShareConsumerInner {
             state.locks.acknowledge_range(id, first, last, AcknowledgeType::Reject);
         }
 
-        let has_records = !fetched.jobs.is_empty();
-        let ready = fetched.jobs.into_iter().map(|job| PrefetchedShareRecords {
-            records: job.records,
-            delivery_count: job.delivery_count,
+        let has_records = !fetched.messages.is_empty();
+        let ready = fetched.messages.into_iter().map(|message| PrefetchedShareRecords {
+            records: message.records,
+            delivery_count: message.delivery_count,
             topic_id: id.topic_id,
             acquired_at: now,
         });
@@ -443,7 +443,7 @@ impl ShareConsumerInner {
                     let index = range.partition.index;
                     let AcknowledgedRange { first, last, .. } = range;
                     tracing::warn!(
-                        "group {group}: the locks of jobs {first} to {last} of partition {index} were not renewed, so \
+                        "group {group}: the locks of messages {first} to {last} of partition {index} were not renewed, so \
                          they may run again: {code}"
                     );
                 }
@@ -464,7 +464,7 @@ impl ShareConsumerInner {
                     let index = range.partition.index;
                     let AcknowledgedRange { first, last, .. } = range;
                     tracing::warn!(
-                        "group {}: the broker did not confirm the acknowledgement of jobs {first} to {last} of partition \
+                        "group {}: the broker did not confirm the acknowledgement of messages {first} to {last} of partition \
                          {index}, so they may run again if their topic still exists: {code}",
                         self.config.group_id
                     );

@@ -98,7 +98,7 @@ pub fn redrive<'a>(
         };
 
         let latest = (0..*count).map(|index| (TopicPartition::new(topic, index), strandline_network::offsets::LATEST));
-        // Stop at the current end offsets, so that a job that fails again is not redriven in a loop.
+        // Stop at the current end offsets, so that a message that fails again is not redriven in a loop.
         let end_offsets = consumer.list_offsets(&latest.collect()).await?;
         let end_offsets = end_offsets.into_iter().map(|(partition, end)| (partition, end.offset)).collect();
 

@@ -160,7 +160,7 @@ pub(super) struct CorruptRange {
 /// The records of one partition in a response.
 #[derive(Debug, Default)]
 pub(super) struct ShareFetchedRecords {
-    pub(super) jobs: Vec<LockedRecords>,
+    pub(super) messages: Vec<LockedRecords>,
     /// Ranges of locked offsets that contain no record.
     pub(super) gaps: Vec<RangeInclusive<Offset>>,
     pub(super) corrupt_ranges: Vec<CorruptRange>,
@@ -218,7 +218,7 @@ pub(super) fn acquired_records(
                 WaitingRecords::Ready(part)
             };
             decompression_budget = decompression_budget.saturating_sub(decompressed_bytes);
-            fetched.jobs.push(LockedRecords { records, delivery_count: range.delivery_count });
+            fetched.messages.push(LockedRecords { records, delivery_count: range.delivery_count });
         }
     }
 
@@ -287,12 +287,15 @@ mod tests {
         }
         let acquired = [AcquiredRecords { first_offset: 1, last_offset: 6, delivery_count: 1 }];
         let found = acquired_records(&Arc::new(TopicPartition::new("t", 0)), &records.into(), &acquired, 3000);
-        let is_decompressed = found.jobs.iter().map(|job| job.records.decompressed_bytes() > 0);
+        let is_decompressed = found.messages.iter().map(|message| message.records.decompressed_bytes() > 0);
         assert_eq!(is_decompressed.collect::<Vec<_>>(), [true, true, false, false]);
-        assert_eq!(found.jobs.iter().flat_map(|job| job.records.offsets()).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(
+            found.messages.iter().flat_map(|message| message.records.offsets()).collect::<Vec<_>>(),
+            [1, 2, 3, 4, 5, 6]
+        );
 
         let mut values = Vec::new();
-        for LockedRecords { records: mut part, .. } in found.jobs {
+        for LockedRecords { records: mut part, .. } in found.messages {
             while !part.is_empty() {
                 values.extend(part.split_first().records().map(|record| record.value.unwrap()[0]));
             }
@@ -310,8 +313,8 @@ mod tests {
             |first_offset, last_offset, delivery_count| AcquiredRecords { first_offset, last_offset, delivery_count };
         let acquired = [range(1, 2, 3), range(4, 9, 1), range(21, 21, 1), range(30, 31, 1)];
         let found = acquired_records(&partition, &records, &acquired, 0);
-        let jobs = found.jobs.iter().map(|job| (job.records.offsets(), job.delivery_count));
-        assert_eq!(jobs.collect::<Vec<_>>(), [(vec![1, 2], 3), (vec![4], 1), (vec![8, 9], 1)]);
+        let messages = found.messages.iter().map(|message| (message.records.offsets(), message.delivery_count));
+        assert_eq!(messages.collect::<Vec<_>>(), [(vec![1, 2], 3), (vec![4], 1), (vec![8, 9], 1)]);
         assert_eq!(found.gaps, [5..=7, 30..=31]);
         assert_eq!(found.corrupt_ranges.iter().map(|range| (range.first, range.last)).collect::<Vec<_>>(), [(21, 21)]);
     }

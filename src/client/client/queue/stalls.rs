@@ -1,4 +1,4 @@
-//! Warns when a job that this member holds stalls its partition for the whole group.
+//! Warns when a message that this member holds stalls its partition for the whole group.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -10,7 +10,7 @@ use strandline_network::NetworkClient;
 
 use super::{PartitionId, ShareConsumerInner, blocked};
 
-/// The interval between checks. The brokers are queried only about jobs that were locked at two consecutive checks.
+/// The interval between checks. The brokers are queried only about messages that were locked at two consecutive checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Watches for stalls and open transactions until the member has left its group, or the queue is dropped.
@@ -28,7 +28,7 @@ pub(super) fn start(inner: &Arc<ShareConsumerInner>) {
     });
 }
 
-/// Logs one warning for each job that stalls its partition.
+/// Logs one warning for each message that stalls its partition.
 async fn watch(weak: Weak<ShareConsumerInner>, network: Arc<NetworkClient>, group: String) {
     let admin = Admin::with_network(network.clone(), network.config().request_timeout);
     let mut previous: HashMap<TopicPartition, Offset> = HashMap::new();
@@ -37,7 +37,7 @@ async fn watch(weak: Weak<ShareConsumerInner>, network: Arc<NetworkClient>, grou
         network.connector().clock.sleep(CHECK_INTERVAL).await;
         let Some(oldest) = oldest_jobs(&weak) else { return };
 
-        // Check only the jobs that were already the oldest in the previous round, and have not been reported.
+        // Check only the messages that were already the oldest in the previous round, and have not been reported.
         let mut slow = oldest.clone();
         slow.retain(|partition, offset| previous.get(partition) == Some(&*offset));
         slow.retain(|partition, offset| reported.get(partition) != Some(&*offset));

@@ -1,4 +1,4 @@
-//! Sets the start position of a new share group. A queue should process the jobs that predate its first worker, but
+//! Sets the start position of a new share group. A queue should process the messages that predate its first worker, but
 //! Kafka's share groups start at the end of their topics. The start position is a group config, so it is set before the
 //! first member joins. So is the isolation level, because Kafka's share groups deliver aborted records.
 

@@ -1,4 +1,4 @@
-//! Buffers prefetched records and chooses the next job. An I/O-free state machine.
+//! Buffers prefetched records and chooses the next message. An I/O-free state machine.
 //!
 //! When a member crashes, every record it has locked loses a delivery attempt, so a poison record would exhaust the
 //! attempts of other records too. A *suspect*, meaning a record that has used half of its attempts, is therefore
@@ -53,7 +53,7 @@ pub(super) struct ShareConsumerState {
     /// The brokers with an acknowledgement in flight.
     pub(super) acknowledging_brokers: BTreeSet<NodeId>,
     pub(super) delivery_limit: DeliveryLimit,
-    /// Names the record that is about to reach the delivery limit. No more jobs are returned, but those that were taken
+    /// Names the record that is about to reach the delivery limit. No more messages are returned, but those that were taken
     /// can still be acknowledged.
     pub(super) delivery_limit_error: Option<ClientError>,
     pub(super) released: ReleasedRecords,
@@ -61,7 +61,7 @@ pub(super) struct ShareConsumerState {
     pub(super) reads_committed: bool,
     /// When the first fetch was sent. Cleared when the member leaves its group or unsubscribes.
     pub(super) first_fetch_at: Option<Duration>,
-    /// When a caller last took a job or stopped waiting for one.
+    /// When a caller last took a message or stopped waiting for one.
     pub(super) polled_at: Option<Duration>,
     pub(super) readers: HashMap<NodeId, JoinHandle<()>>,
     pub(super) heartbeat_task: Option<JoinHandle<()>>,
@@ -179,10 +179,10 @@ impl ShareConsumerState {
 
     /// Returns whether a caller may take the next record.
     pub(super) fn has_job(&self, now: Duration) -> bool {
-        self.has_prefetched_job(now) || !self.released.redeliveries.is_empty()
+        self.has_prefetched_message(now) || !self.released.redeliveries.is_empty()
     }
 
-    fn has_prefetched_job(&self, now: Duration) -> bool {
+    fn has_prefetched_message(&self, now: Duration) -> bool {
         self.prefetched.front().is_some_and(|next| {
             !self.is_suspect(next.delivery_count)
                 || (self.fetching_brokers.is_empty() && self.are_acknowledgements_confirmed())
@@ -190,25 +190,25 @@ impl ShareConsumerState {
         })
     }
 
-    /// Returns the next job.
+    /// Returns the next message.
     pub(super) fn take(&mut self, now: Duration) -> Option<ShareConsumerRecord> {
         self.polled_at = Some(now);
         while !self.is_closing && self.delivery_limit_error.is_none() && self.has_job(now) {
             // New records go first, so that records that keep failing cannot starve them.
-            let job = if self.has_prefetched_job(now) { self.pop() } else { self.pop_redelivery() };
-            if let Some(job) = job {
+            let message = if self.has_prefetched_message(now) { self.pop() } else { self.pop_redelivery() };
+            if let Some(message) = message {
                 self.demand.on_record_taken(now);
-                return Some(job);
+                return Some(message);
             }
         }
         None
     }
 
-    /// Returns the next job if it is on its last delivery.
+    /// Returns the next message if it is on its last delivery.
     pub(super) fn take_last(&mut self) -> Option<ShareConsumerRecord> {
         while self.prefetched.front()?.delivery_count >= self.delivery_limit.effective() {
-            if let Some(job) = self.pop() {
-                return Some(job);
+            if let Some(message) = self.pop() {
+                return Some(message);
             }
         }
         None
@@ -224,7 +224,7 @@ impl ShareConsumerState {
         Some(first)
     }
 
-    /// Removes the next record and returns it as a job, or returns `None` if its lock has been lost.
+    /// Removes the next record and returns it as a message, or returns `None` if its lock has been lost.
     fn pop(&mut self) -> Option<ShareConsumerRecord> {
         let ready = self.prefetched.front_mut()?;
         let record = ready.records.split_first();
@@ -247,23 +247,23 @@ impl ShareConsumerState {
         }
 
         let is_last_delivery = delivery_count >= self.delivery_limit.effective();
-        let job = ShareConsumerRecord { record, delivery_count, is_suspect, is_last_delivery, id };
-        self.released.on_taken(&job, self.delivery_limit.is_near(delivery_count));
-        Some(job)
+        let message = ShareConsumerRecord { record, delivery_count, is_suspect, is_last_delivery, id };
+        self.released.on_taken(&message, self.delivery_limit.is_near(delivery_count));
+        Some(message)
     }
 
     /// Removes the next record that this member redelivers itself, or returns `None` if its lock has been lost.
     fn pop_redelivery(&mut self) -> Option<ShareConsumerRecord> {
-        let job = self.released.redeliveries.pop_front()?;
-        if !self.locks.is_locked(job.id.partition, job.id.offset) {
+        let message = self.released.redeliveries.pop_front()?;
+        if !self.locks.is_locked(message.id.partition, message.id.offset) {
             return None;
         }
         let is_near_limit = true;
-        self.released.on_taken(&job, is_near_limit);
-        Some(job)
+        self.released.on_taken(&message, is_near_limit);
+        Some(message)
     }
 
-    /// Acknowledges a job, after a backoff if it is released. Returns `false` if its lock has been lost.
+    /// Acknowledges a message, after a backoff if it is released. Returns `false` if its lock has been lost.
     pub(super) fn acknowledge(
         &mut self,
         id: ShareConsumerRecordId,

@@ -28,7 +28,6 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 use strandline_registry::client::{RegistryClient, RegistryError};
 use strandline_registry::framing::put_prefix;
-use strandline_registry::json::validate::Validator;
 use strandline_registry::protobuf::{ProtoFile, well_known};
 use strandline_registry::record_name::STRATEGY_SETTING;
 use strandline_registry::{Definition, ParsedSchema, Reference, SchemaType};
@@ -423,8 +422,8 @@ impl DeclaredSchema {
         write::write(self, datum, coercion, out, warnings).map_err(described)?;
         match &*self.parsed {
             // A generated schema needs no validation, because the compiled types enforce all of its constraints.
-            ParsedSchema::Json(schema) if self.declaration.defaults.is_none() => Validator::new(schema)
-                .check(schema.root(), &out[start..])
+            ParsedSchema::Json(schema) if self.declaration.defaults.is_none() => schema
+                .validate(schema.root(), &out[start..])
                 .map_err(|problem| format!("it is not valid under the JSON Schema: {problem}")),
             _ => Ok(()),
         }

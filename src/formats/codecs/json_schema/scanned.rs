@@ -13,7 +13,6 @@ use std::sync::OnceLock;
 
 use arrow_schema::{DataType, Field};
 use serde_json::Value;
-use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 
 use crate::decoded::VALUE;
@@ -175,8 +174,8 @@ pub(crate) struct Restorer<'a> {
     has_json_value: bool,
 }
 
-/// The validator, and a slot for the first warning.
-pub(crate) type Context<'c, 'a> = (&'c mut Validator<'a>, &'c OnceLock<String>);
+/// The schema, and a slot for the first warning.
+pub(crate) type Context<'c, 'a> = (&'a JsonSchema, &'c OnceLock<String>);
 
 impl<'a> Restorer<'a> {
     /// Creates a restorer for `columns`, or returns `None` if their rows need no changes.
@@ -218,7 +217,7 @@ impl<'a> Restorer<'a> {
             let readings = text.as_deref().map(str::as_bytes).into_iter().chain([value]);
             readings
                 .filter(|reading| !reading.starts_with(b"{"))
-                .find(|reading| context.0.check(self.root, reading).is_ok())
+                .find(|reading| context.0.validate(self.root, reading).is_ok())
                 .map(<[u8]>::to_vec)
         });
 
@@ -265,7 +264,7 @@ fn put_restored<'a>(
 ) {
     match texts {
         Some(JsonTextPositions::Here(nodes, is_scanned)) => {
-            let mut allows = |json: &[u8]| nodes.iter().any(|node| context.0.check(*node, json).is_ok());
+            let allows = |json: &[u8]| nodes.iter().any(|node| context.0.validate(*node, json).is_ok());
             if let Some(text) = json_in(json).filter(|text| allows(text.as_bytes())) {
                 // Unquote only if the string is known to be JSON from a scan, or is invalid as a string.
                 if *is_scanned || !allows(json) {

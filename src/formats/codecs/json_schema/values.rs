@@ -13,7 +13,6 @@ use std::collections::{HashMap, HashSet};
 use arrow_schema::{DataType, Fields};
 use serde_json::Value;
 use strandline_registry::json::JsonSchema;
-use strandline_registry::json::validate::Validator;
 
 use crate::decoded::VALUE;
 use crate::json_schema::annotations::places_of;
@@ -181,7 +180,7 @@ impl Preparer {
     /// Returns the violated constraint if the value has a non-string where the schema requires a string.
     pub(crate) fn object<'a>(&self, schema: &JsonSchema, data: &'a [u8]) -> Result<Cow<'a, [u8]>, String> {
         let json = strandline_columns::data(data).trim_ascii();
-        let check = || Validator::new(schema).check(schema.root(), json);
+        let check = || schema.validate(schema.root(), json);
         let (root, wrapper_field) = match self.whole_value_field {
             // A valid top-level value that is not an object goes in the `value` column.
             None if !json.starts_with(b"{") && json != b"null" && check().is_ok() => {

@@ -26,7 +26,6 @@ use strandline_registry::client::RegistryClient;
 use strandline_registry::difference::SchemaPair;
 use strandline_registry::document::{DocumentEdits, address};
 use strandline_registry::framing::put_prefix;
-use strandline_registry::json::validate::Validator;
 use strandline_registry::json::{JsonSchema, Node};
 use strandline_registry::{Definition, ParsedSchema, SchemaType};
 
@@ -476,7 +475,6 @@ fn compare<'a>(
 /// Validates rows against a schema.
 pub struct RowValidator<'a> {
     schema: &'a JsonSchema,
-    validator: Validator<'a>,
     restorer: Option<Restorer<'a>>,
 }
 
@@ -484,11 +482,7 @@ impl<'a> RowValidator<'a> {
     /// Creates a validator for `columns`, or returns `None` if their rows need no validation.
     pub fn new(framing: &'a Framing, columns: &[&Field]) -> Option<RowValidator<'a>> {
         let ParsedSchema::Json(schema) = framing.validation_schema.as_deref()? else { return None };
-        Some(RowValidator {
-            schema,
-            validator: Validator::new(schema),
-            restorer: Restorer::new(schema, columns, framing.layout),
-        })
+        Some(RowValidator { schema, restorer: Restorer::new(schema, columns, framing.layout) })
     }
 
     /// Validates the JSON in `buffer[start..]`, after dropping disallowed nulls and unquoting embedded JSON. The first
@@ -505,14 +499,14 @@ impl<'a> RowValidator<'a> {
         let root = self.schema.root();
         if let Some(restorer) = &self.restorer {
             let json = buffer.split_off(start);
-            restorer.write(&json, &mut (&mut self.validator, warning), buffer)?;
+            restorer.write(&json, &mut (self.schema, warning), buffer)?;
         }
-        if self.validator.check(root, &buffer[start..]).is_ok() {
+        if self.schema.validate(root, &buffer[start..]).is_ok() {
             return Ok(());
         }
         let json = buffer.split_off(start);
         self.repair(Some(root), &json, buffer);
-        self.validator.check(root, &buffer[start..]).map_err(|error| ValueMismatch(error.0))
+        self.schema.validate(root, &buffer[start..]).map_err(|error| ValueMismatch(error.0))
     }
 
     /// Copies `json` to `out` with the fixes that `node` calls for: drops disallowed null properties, converts lists of
@@ -526,7 +520,7 @@ impl<'a> RowValidator<'a> {
             for (name, value) in members {
                 let property = inner(&parts, |part| &part["properties"][&*name]);
                 let property = property.or_else(|| inner(&parts, |part| &part["additionalProperties"]));
-                if value != b"null" || property.is_none_or(|property| self.validator.check(property, b"null").is_ok()) {
+                if value != b"null" || property.is_none_or(|property| self.schema.validate(property, b"null").is_ok()) {
                     raw::put_name(out, &name);
                     self.repair(property, value, out);
                 }

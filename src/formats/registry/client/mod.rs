@@ -6,7 +6,6 @@
 //! The schema for an ID never changes, so lookups by ID are cached per subject, in parsed form and with references
 //! resolved.
 
-mod oauth;
 mod requests;
 pub mod settings;
 
@@ -19,7 +18,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use strandline_common::clock::SharedClock;
 use strandline_common::transport::SharedTransport;
-use strandline_security::http::HttpPool;
+use strandline_security::http::HttpClient;
 
 use super::definition::{Definition, ParsedSchema, Reference, SchemaType, guid};
 use super::framing::SchemaKey;
@@ -120,7 +119,7 @@ struct RegistrationKey {
 pub struct RegistryClient {
     settings: Settings,
     transport: SharedTransport,
-    connections: HttpPool,
+    http: HttpClient,
     clock: SharedClock,
     /// Cached schemas by subject and ID. IDs are only unique within a context, and the subject selects the context.
     cached_schemas: Mutex<HashMap<String, HashMap<SchemaKey, RegisteredSchema>>>,
@@ -164,11 +163,11 @@ impl RegistryClient {
             Some(proxy) => proxy.transport(transport, clock.clone()),
             None => transport,
         };
-        let connections = HttpPool::new(transport.clone(), clock.clone());
+        let http = HttpClient::new(transport.clone(), settings.tls.clone(), settings.proxy.clone());
         RegistryClient {
             settings,
             transport,
-            connections,
+            http,
             clock,
             cached_schemas: Mutex::default(),
             registered_ids: Mutex::default(),

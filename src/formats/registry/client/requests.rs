@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use hyper::HeaderMap;
 use serde_json::Value;
 use strandline_security::http::{HttpClientResponse, HttpRequestSpec, HttpUrl};
 
@@ -20,6 +19,7 @@ impl RegistryClient {
     pub(super) async fn send(&self, method: &str, path: &str, body: Option<String>) -> Result<Value> {
         let content = HttpRequestSpec {
             method,
+            headers: &[],
             body: body.as_ref().map(|body| (JSON, body.as_bytes())),
             max_response_bytes: MAX_RESPONSE_BYTES,
         };
@@ -65,9 +65,9 @@ impl RegistryClient {
                 };
 
                 match result {
-                    Ok((response, _)) if !is_retriable(response.status) => return parse_response(url, &response),
-                    Ok((response, headers)) => {
-                        let seconds = header(&headers, "retry-after").and_then(|seconds| seconds.parse().ok());
+                    Ok(response) if !is_retriable(response.status) => return parse_response(url, &response),
+                    Ok(response) => {
+                        let seconds = header(&response, "retry-after").and_then(|seconds| seconds.parse().ok());
                         retry_after = retry_after.max(Duration::from_secs(seconds.unwrap_or(0)));
                         let value: Value = serde_json::from_slice(&response.body).unwrap_or_default();
                         let reason =
@@ -88,7 +88,7 @@ impl RegistryClient {
         mut url: HttpUrl,
         token: Option<&str>,
         content: HttpRequestSpec<'_>,
-    ) -> std::result::Result<(HttpClientResponse, HeaderMap), String> {
+    ) -> std::result::Result<HttpClientResponse, String> {
         let settings = &self.settings;
         for _ in 0..=MAX_REDIRECTS {
             let mut headers = vec![("accept", format!("{JSON}, application/json; q=0.5"))];
@@ -101,26 +101,18 @@ impl RegistryClient {
                 headers.extend(token.map(|token| ("authorization", token.to_owned())));
             }
 
-            let proxy = settings.proxy.as_ref();
-            let tls = settings.tls.as_ref();
-            let (response, headers) = self.connections.exchange(proxy, tls, &url, &headers, content).await?;
+            let response = self.http.send(&url, HttpRequestSpec { headers: &headers, ..content }).await?;
 
             // Statuses 301 to 303 may change the method to GET, so follow them only for a request without a body.
             let is_moved =
                 matches!(response.status, 307 | 308) || matches!(response.status, 301..=303) && content.body.is_none();
             if !is_moved {
-                return Ok((response, headers));
+                return Ok(response);
             }
 
-            let next = header(&headers, "location").and_then(|location| {
-                if location.starts_with('/') {
-                    Some(HttpUrl { path: location.to_owned(), ..url.clone() })
-                } else {
-                    // Never follow a redirect from HTTPS to HTTP.
-                    HttpUrl::parse(location).filter(|next| next.is_secure || !url.is_secure)
-                }
-            });
-            let Some(next) = next else { return Ok((response, headers)) };
+            // Never follow a redirect from HTTPS to HTTP.
+            let next = header(&response, "location").and_then(|location| url.join(location));
+            let Some(next) = next.filter(|next| next.is_secure || !url.is_secure) else { return Ok(response) };
             url = next;
         }
 
@@ -128,8 +120,8 @@ impl RegistryClient {
     }
 }
 
-fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
-    headers.get(name)?.to_str().ok()
+fn header<'a>(response: &'a HttpClientResponse, name: &str) -> Option<&'a str> {
+    response.headers.get(name)?.to_str().ok()
 }
 
 /// Returns whether an HTTP status indicates a transient failure.

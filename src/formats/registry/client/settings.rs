@@ -32,10 +32,9 @@ use strandline_config::{ConfigScope, ConfigValues};
 use strandline_security::http::{HttpProxy, HttpUrl};
 use strandline_security::socks5::Socks5Proxy;
 use strandline_security::tls::{TlsClient, TlsSettings};
-use strandline_security::token::OAuthTokenCache;
+use strandline_security::token::{ClientAuthentication, OAuthTokenCache, OAuthTokenEndpoint};
 use strandline_security::{Secret, SecurityConfigError, jaas};
 
-use super::oauth::Issuer;
 use crate::percent;
 
 /// The prefix of registry keys in a Kafka client's configuration.
@@ -217,11 +216,17 @@ impl Settings {
             Some(url) => {
                 // OAuth tokens replace any static credentials.
                 headers.retain(|(name, _)| name != "authorization");
-                let client = format!("{}:{}", for_oauth(&keys, "client.id")?, for_oauth(&keys, "client.secret")?);
-                let authorization = Secret::new(format!("Basic {}", STANDARD.encode(client)));
-                let scope = keys.get("bearer.auth.scope").map(|scope| (*scope).to_owned());
-                let issuer = Issuer { url, tls: tls.clone(), proxy: proxy.clone(), authorization, scope, timeout };
-                Some(Arc::new(OAuthTokenCache::new(Arc::new(issuer))))
+                let endpoint = OAuthTokenEndpoint {
+                    url,
+                    tls: tls.clone(),
+                    proxy: proxy.clone(),
+                    client_id: for_oauth(&keys, "client.id")?.to_owned(),
+                    client_secret: Secret::new(for_oauth(&keys, "client.secret")?),
+                    scope: keys.get("bearer.auth.scope").map(|scope| (*scope).to_owned()),
+                    authentication: ClientAuthentication::Basic,
+                    timeout,
+                };
+                Some(Arc::new(OAuthTokenCache::new(Arc::new(endpoint))))
             }
         };
 

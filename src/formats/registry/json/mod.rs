@@ -6,8 +6,8 @@
 //! | `anchors` | resolving a `$ref` to an `$anchor` |
 //! | `parts` | flattening a schema into a conjunction of constraints |
 //! | [`compatibility`] | checking that all values of one schema are valid under another |
-//! | [`validate`] | validation of a single value |
-//! | `pattern` | regular expressions |
+//! | `validate` | validation of a single value |
+//! | `pattern` | regular expressions, for compatibility checks |
 //! | `limits` | comparing length, size, range and pattern constraints |
 
 mod anchors;
@@ -16,11 +16,12 @@ pub mod compatibility;
 mod limits;
 mod parts;
 mod pattern;
-pub mod validate;
+mod validate;
 
 use serde_json::Value;
 
 use self::anchors::Anchors;
+use self::validate::Validators;
 use crate::document::{Document, DocumentEdits, KeyOrder};
 use crate::error::SchemaParseError;
 
@@ -31,6 +32,7 @@ pub struct JsonSchema {
     documents: Vec<(String, Document)>,
     /// The anchors of each document.
     anchors: Vec<Anchors>,
+    validators: Validators,
 }
 
 /// A subschema, and the document against which its references are resolved.
@@ -65,7 +67,7 @@ impl JsonSchema {
             documents.push(((*name).to_owned(), document));
         }
         let anchors = documents.iter().map(|(_, document)| Anchors::from_root(document.root())).collect();
-        Ok(JsonSchema { documents, anchors })
+        Ok(JsonSchema { documents, anchors, validators: Validators::default() })
     }
 
     /// Returns the root node.

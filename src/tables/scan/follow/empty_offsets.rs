@@ -1,6 +1,7 @@
-//! Moves a group member past offsets that hold no rows, such as aborted transactions and markers.
+//! Moves a stream past offsets that hold no rows, such as aborted transactions and markers.
 //!
-//! If the group's offset stayed before them, their later deletion would look like the loss of unread rows.
+//! If a group's offset stayed before them, their later deletion would look like the loss of unread rows. A merge by
+//! time also relies on a partition's position reaching its end.
 
 use std::collections::HashSet;
 
@@ -12,8 +13,8 @@ impl TopicTailReader {
     /// Advances each partition whose fetched rows have all been returned to the consumer's position, which becomes its
     /// next offset to commit. Returns whether any partition has moved.
     pub(super) fn skip_empty_offsets(&mut self) -> bool {
-        // Only a group commits offsets, and its positions are not reliable while a rebalance is being handled.
-        if self.consumer.config().group_id.is_none() || !self.unpositioned.is_empty() || !self.revoked.is_empty() {
+        // Positions are not reliable while a rebalance is being handled.
+        if !self.unpositioned.is_empty() || !self.revoked.is_empty() {
             return false;
         }
 
@@ -32,7 +33,9 @@ impl TopicTailReader {
             let leader_epoch = if offset == fetched.offset { fetched.leader_epoch } else { -1 };
             let committed = CommittedOffset { leader_epoch, topic_id: self.topic_id, ..CommittedOffset::new(offset) };
             *position = offset;
-            self.uncommitted.insert(name, committed);
+            if self.consumer.config().group_id.is_some() {
+                self.uncommitted.insert(name, committed);
+            }
             has_moved = true;
         }
         has_moved

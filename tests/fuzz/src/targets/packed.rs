@@ -9,7 +9,6 @@ pub fn run(bytes: &[u8]) {
     let mut file = tempfile::tempfile().unwrap();
     file.write_all(bytes).unwrap();
     let Ok(mut source) = InputFile::new(file) else { return };
-    let _ = source.check_text();
     let mut read = || {
         let mut unpacked = Vec::new();
         source.read().and_then(|reader| reader.take(1 << 20).read_to_end(&mut unpacked)).ok().map(|_| unpacked)
