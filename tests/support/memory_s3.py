@@ -37,7 +37,9 @@ class _Handler(BaseHTTPRequestHandler):
     def serve(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with self.server.lock:
-            status, content = self.credentials() or self.rejection() or self.execute(body)
+            status, content = (
+                self.credentials() or self.sso() or self.rejection() or self.role(body) or self.execute(body)
+            )
         self.send_response_only(status)
         self.send_header("Content-Length", str(len(content)))
         self.send_header("ETag", "1")
@@ -51,6 +53,30 @@ class _Handler(BaseHTTPRequestHandler):
             return None
         key = {"AccessKeyId": f"key-for-{self.headers['Authorization']}", "SecretAccessKey": "fake"}
         return 200, json.dumps({**key, "Token": "fake", "Expiration": "2099-01-01T00:00:00Z"}).encode()
+
+    def sso(self) -> tuple[int, bytes] | None:
+        """Serve SSO's GetRoleCredentials, deriving the access key ID from the role and the token."""
+        url = urlsplit(self.path)
+        if url.path != "/federation/credentials":
+            return None
+        key = f"{dict(parse_qsl(url.query))['role_name']}-for-{self.headers['x-amz-sso_bearer_token']}"
+        role = {"accessKeyId": key, "secretAccessKey": "fake", "sessionToken": "fake", "expiration": 4_070_908_800_000}
+        return 200, json.dumps({"roleCredentials": role}).encode()
+
+    def role(self, body: bytes) -> tuple[int, bytes] | None:
+        """Serve STS's AssumeRole, deriving the access key ID from the role and the caller's key."""
+        if not body.startswith(b"Action=AssumeRole&"):
+            return None
+        role = dict(parse_qsl(body.decode()))["RoleArn"].rpartition("/")[2]
+        caller, _ = self.server.signers.pop()
+        credentials = (
+            f"<Credentials><AccessKeyId>{role}-for-{caller}</AccessKeyId><SecretAccessKey>fake</SecretAccessKey>"
+            "<SessionToken>fake</SessionToken><Expiration>2099-01-01T00:00:00Z</Expiration></Credentials>"
+        )
+        return (
+            200,
+            f"<AssumeRoleResponse><AssumeRoleResult>{credentials}</AssumeRoleResult></AssumeRoleResponse>".encode(),
+        )
 
     def rejection(self) -> tuple[int, bytes] | None:
         [(key, region)] = re.findall(r"Credential=([^/]+)/\d+/([^/]+)/", self.headers["Authorization"])

@@ -192,7 +192,7 @@ class Reader:
         is_raw = self.spec.key_format == "text" and "key" not in sources.values()
         scan = self.scan(
             ranges,
-            columns={source: source for source in selected},
+            columns={name: f"record:{name}" if name in RECORD_COLUMNS else name for name in selected},
             schema=pa.schema([(name, pa.string()) for name in declared]),
             key_format="binary" if is_raw else self.spec.key_format,
             value_format=self.spec.value_format,

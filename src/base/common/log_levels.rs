@@ -35,6 +35,7 @@ pub const PARTS: &[&str] = &[
     "log",
     "mirror",
     "network",
+    "python_source",
     "replica",
     "scan",
     "security",

@@ -32,6 +32,7 @@ fn hint(method: &str, name: &str, value: &str) -> Option<String> {
         ("since" | "after" | "start_time" | "offset" | "offsets" | "positions" | "auto_offset_reset", _) => {
             "use start=, which accepts offsets, times, 'earliest' and 'latest'".to_owned()
         }
+        ("key" | "value", _) => format!("use {name}_format={value}"),
         ("until" | "before" | "end_time", _) => "use end=, which accepts offsets and times".to_owned(),
         ("stop_at_end", true) => "remove it, because a scan always stops at the end".to_owned(),
         ("limit", false) => "use end= to stop at an offset or a time, or scan(), which accepts limit".to_owned(),

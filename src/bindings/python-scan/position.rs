@@ -199,8 +199,8 @@ fn check_not_time(scan: &TopicScan, offset: Offset, what: &str) -> PyResult<()> 
 /// A scan with resolved offsets, and how those offsets differ from the requested start offsets.
 pub(crate) struct Resumed {
     pub(crate) scan: TopicScan,
-    /// A warning for each requested start offset that is past the end of its partition.
-    pub(crate) past_end_warnings: Vec<String>,
+    /// The problem if a requested start offset is past the end of its partition.
+    pub(crate) past_end: Option<String>,
     /// A lower bound for each partition's position after the scan. An open transaction can make the scan end before its
     /// requested start.
     pub(crate) min_positions: BTreeMap<i32, Offset>,
@@ -214,7 +214,7 @@ pub(crate) fn resumed(
     read_to_end: bool,
 ) -> Result<Resumed, ScanError> {
     let mut scan = TopicScan::searching(source.clone(), options.clone(), read_to_end)?;
-    let unchanged = |scan| Resumed { scan, past_end_warnings: Vec::new(), min_positions: BTreeMap::new() };
+    let unchanged = |scan| Resumed { scan, past_end: None, min_positions: BTreeMap::new() };
     let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
 
     let start = |partition: i32| starts.get(&partition).copied().unwrap_or(0);
@@ -231,9 +231,8 @@ pub(crate) fn resumed(
     let is_read = |partition: i32| scan.ranges().iter().any(|range| range.partition == partition);
     let read_committed = false;
     let bounds = source.bounds(read_committed)?;
-    let past_end_warnings =
-        bounds.iter().filter(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
-    let past_end_warnings = past_end_warnings.map(|bound| {
+    let past_end = bounds.iter().find(|bound| is_read(bound.partition) && start(bound.partition) > bound.end);
+    let past_end = past_end.map(|bound| {
         format!(
             "start is offset {} of {}-{}, which ends at {}. If the topic was recreated, the offsets belong to the old \
              topic: start at 'earliest', or delete the group's offsets with admin().delete_offsets",
@@ -243,9 +242,8 @@ pub(crate) fn resumed(
             bound.end
         )
     });
-    let past_end_warnings = past_end_warnings.collect();
 
     let starting_within_log = bounds.iter().filter(|bound| start(bound.partition) <= bound.end);
     let min_positions = starting_within_log.map(|bound| (bound.partition, start(bound.partition))).collect();
-    Ok(Resumed { scan, past_end_warnings, min_positions })
+    Ok(Resumed { scan, past_end, min_positions })
 }

@@ -279,7 +279,7 @@ impl Column {
         if !self.checks_unit {
             return None;
         }
-        mistaken_unit(number::integer(value)?, &self.kind, &self.path)
+        mistaken_unit(number::integer(value)?, &self.kind).map(|problem| format!("field {} {problem}", self.path))
     }
 
     /// Converts a JSON value to the column's type and appends it. Returns `None` if no conversion applies.

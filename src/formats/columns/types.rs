@@ -254,14 +254,14 @@ pub fn per_second(unit: TimeUnit) -> i64 {
     }
 }
 
-/// Returns a warning if a number in a timestamp or date field looks like it uses a different time unit.
-pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String> {
+/// Returns the problem if a number in a timestamp or date field looks like it uses a different time unit. The text
+/// follows the field's name.
+pub fn mistaken_unit(number: i128, kind: &DataType) -> Option<String> {
     let unit = match kind {
         DataType::Date32 if number <= LAST_DAY => return None,
         DataType::Date32 => {
             return Some(format!(
-                "field {path} is read as days since 1970, so {number} is after the year 9999: convert its numbers to \
-                 dates"
+                "is read as days since 1970, so {number} is after the year 9999: convert its numbers to dates"
             ));
         }
         DataType::Timestamp(TimeUnit::Second, _) => "seconds",
@@ -271,10 +271,7 @@ pub fn mistaken_unit(number: i128, kind: &DataType, path: &str) -> Option<String
     };
     let likely = likely_unit(number.try_into().ok()?)?.name;
     (likely != unit).then(|| {
-        format!(
-            "field {path} is read as {unit} since 1970, but its numbers look like {likely}: declare the column with \
-             that unit"
-        )
+        format!("is read as {unit} since 1970, but its numbers look like {likely}: convert them, or declare that unit")
     })
 }
 

@@ -555,7 +555,10 @@ impl<'a> ArrowRowsBuilder<'a> {
         }
 
         problems.add_invalid_cells("value", "valid for its schema", decoded.bad_values);
-        notices.left_out = decoded.omitted_fields;
+        // A declared schema omits fields on purpose.
+        if self.scan_schema.inferred != SchemaOrigin::No {
+            notices.left_out = decoded.omitted_fields;
+        }
         Ok(ValueColumns { columns: decoded.columns, has_misfits: decoded.needs_wider_types })
     }
 

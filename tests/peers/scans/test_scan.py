@@ -94,7 +94,7 @@ def test_values_are_decoded_the_same_on_both_brokers(bootstrap: str) -> Transcri
         key_format="int64", value_format="json", schema=schema, errors="null", columns=["key", "value"]
     )
     found = [str(inferred.schema), rows(inferred), str(typed.schema), rows(typed)]
-    for wrong in ({"key": "int64"}, {"value": "json", "schema": schema}):
+    for wrong in ({"key_format": "int64"}, {"value_format": "json", "schema": schema}):
         try:
             scanned.scan(**wrong).to_pyarrow()
         except sl.KafkaError as error:

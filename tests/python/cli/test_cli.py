@@ -291,12 +291,6 @@ def test_a_topic_is_scanned_in_each_format(run: Run, table: str, bootstrap: str)
 H = {"key": "h", "value": "1"}
 
 
-def test_scan_accepts_legacy_flags_but_hides_them_from_help(run: Run, table: str) -> None:
-    older = ("--key", "utf8", "--value", "json", "--isolation", "read_committed")
-    assert run("scan", table, *older, "--format", "csv", "--columns", "key,n") == "key,n\nUA,1\nAA,2\nDL,3\n"
-    assert {"--key", "--value", "--isolation"}.isdisjoint(run("scan", "--help").split())
-
-
 def test_scan_respects_partition_start_and_end_options(run: Run, table: str) -> None:
     read = lambda *args: run("scan", table, "--format", "csv", "--columns", "key", *args).split()[1:]  # noqa: E731
     assert read() == ["UA", "AA", "DL"]

@@ -52,7 +52,7 @@ def test_several_topics_are_created_and_deleted(cluster: sl.Cluster) -> None:
     ("wrong", "error"),
     [
         ({"name": "bad name"}, sl.errors.InvalidTopicError),
-        ({"name": "t0", "partitions": 0}, sl.errors.InvalidPartitionsError),
+        ({"name": "t0", "num_partitions": 0}, sl.errors.InvalidPartitionsError),
         ({"name": "t0", "replication_factor": 3}, sl.errors.InvalidReplicationFactorError),
         ({"name": "t0", "retention_ms": "soon"}, sl.errors.InvalidConfigError),
     ],

@@ -111,6 +111,7 @@ OWNERS: dict[str, Callable[[sl.Cluster], Any]] = {
 }
 # Values for required parameters whose types are not in `KINDS`.
 REQUIRED: dict[str, Any] = {
+    "num_partitions": 2,
     "name": "t",
     "url": "dbname=d",
     "text": "a",
@@ -137,7 +138,6 @@ NEEDED: dict[str, dict[str, Any]] = {
     "alter_configs": {"topic": "t"},
     "alter_quotas": {"user": "x"},
     "balance": {"dry_run": True},
-    "create_partitions": {"num_partitions": 2},
     "delete_offsets": {"group_id": "g"},
     "drain": {"dry_run": True},
     "list_offsets": {"group_id": "g"},
@@ -186,7 +186,7 @@ def test_stub_annotates_common_parameters_with_shared_types() -> None:
         for parameter in parameters()
         if re.fullmatch(NAMES, parameter.name) and parameter.kind not in KINDS
     }
-    assert others == {("partitions", "int"), ("topics", "dict[str, int] | Topics")}
+    assert others == {("topics", "dict[str, int] | Topics")}
 
 
 @pytest.mark.parametrize("parameter", [parameter for parameter in parameters() if parameter.kind in KINDS], ids=str)

@@ -247,7 +247,7 @@ def test_a_table_is_sent_in_a_thread(cluster: sl.Cluster, topic: sl.Topic, run: 
         async with cluster.async_producer() as producer:
             with pytest.raises(ValueError, match="missing"):
                 producer.send_table(topic.name, frame, key="missing")
-            return await producer.send_table(topic.name, frame, key="key")
+            return await producer.send_table(topic.name, frame, key="key", keep=False)
 
     sent = run(main())
     assert (sent.rows, sent.failed) == (2, [])

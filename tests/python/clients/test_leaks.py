@@ -45,7 +45,7 @@ BEGIN = """
         }
 
     cluster = sl.Cluster()
-    topic = cluster.create_topic("t", partitions=2)
+    topic = cluster.create_topic("t", num_partitions=2)
     rows = pa.table({"key": [str(n) for n in range(2000)], "value": ["v" * 90] * 2000})
     with cluster.producer() as producer:
         producer.send_table("t", rows, key="key", value="value")

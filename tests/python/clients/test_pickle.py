@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import strandline as sl
-from strandline import explore, types
+from strandline import types
 
 Trip = Callable[[Any], Any]
 TRIPS: dict[str, Trip] = {
@@ -93,12 +93,3 @@ def test_clients_can_be_constructed_directly(cluster: sl.Cluster, topic: sl.Topi
     with sl.Consumer(address, topic.name, auto_offset_reset="earliest", stop_at_end=True) as consumer:
         assert [message.value for message in consumer] == [b"x"]
     assert topic.name in sl.Admin(bootstrap_servers=[address]).list_topics()
-
-
-def test_pickles_of_release_54639d9_load() -> None:
-    day = b"ccopy_reg\n_reconstructor\n(cstrandline._exports.specs\nTimePart\nc__builtin__\nobject\nNtR"
-    day += b"(dVcolumn\nVat\nsVunit\nVday\nsb."
-    assert pickle.loads(day) == sl.day("at")
-    assert pickle.loads(b"cstrandline._pipelines.specs\nRows\n.") is type(sl.rows("orders"))
-    assert pickle.loads(b"cstrandline._explore.run\nRun\n.") is explore.Run
-    assert issubclass(pickle.loads(b"cstrandline._arguments\nArgumentError\n."), TypeError)

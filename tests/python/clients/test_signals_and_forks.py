@@ -39,7 +39,7 @@ def interrupted(script: str) -> tuple[int, str]:
 PREPARE = """
     import sys, threading, strandline as sl
     cluster = sl.Cluster()
-    cluster.create_topic("t", partitions=2)
+    cluster.create_topic("t", num_partitions=2)
 """
 
 SENT = """

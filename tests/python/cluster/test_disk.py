@@ -188,7 +188,7 @@ import resource, strandline as sl
 resource.setrlimit(resource.RLIMIT_NOFILE, (256, 256))
 with sl.Cluster() as first, sl.Cluster(brokers=3) as second:
     for cluster in (first, second):
-        cluster.create_topic("t", partitions=300, replication_factor=1)
+        cluster.create_topic("t", num_partitions=300, replication_factor=1)
         with cluster.producer(retries=0, enable_idempotence=False) as producer:
             for delivery in [producer.send("t", "x", partition=index) for index in range(300)]:
                 delivery.result()

@@ -127,8 +127,7 @@ def test_a_new_optional_field_in_the_registry_is_a_new_column(lake: Lake, value_
 def test_declared_schema_allows_new_avro_fields_but_not_type_changes(lake: Lake) -> None:
     written = pa.schema({"n": pa.int64(), "at": pa.struct({"x": pa.int64(), "y": pa.int64()})})
     lake.send([{"n": 1, "at": {"x": 1, "y": 2}}], value_format="avro", schema=written)
-    with pytest.warns(UserWarning, match=r"missing from the inferred schema.* at\.y"):
-        lake.run(schema={"n": pa.int64(), "at": pa.struct({"x": pa.int64()})})
+    lake.run(schema={"n": pa.int64(), "at": pa.struct({"x": pa.int64()})})
     lake.send([{"n": 2, "at": {"x": 3, "y": 4}}], value_format="avro", schema=written)
     with pytest.raises(sl.JobError, match="column 'n' was written as int64, but the new rows have the type double"):
         lake.run(schema={"n": pa.float64()})

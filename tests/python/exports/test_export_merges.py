@@ -67,9 +67,11 @@ def test_debezium_events_are_merged_into_table(table: Lake) -> None:
 
 def test_row_with_null_key_fails_export_or_is_rejected(table: Lake) -> None:
     with table.cluster.producer() as producer:
-        producer.send_table(table.topic, [{"id": id, "price": 5} for id in range(3)], key="id", key_format="text")
+        producer.send_table(
+            table.topic, [{"id": id, "price": 5} for id in range(3)], key="id", key_format="text", keep=False
+        )
     table.send([{"id": 7, "price": 6}])
-    with pytest.raises(sl.JobError, match=r"no value for the key column id\. .*send_table\(keep=True\)"):
+    with pytest.raises(sl.JobError, match=r"no value for the key column id\. "):
         table.run(**PRICES)
     assert table.run(**PRICES, errors="reject").rejected == 3
     assert table.rows().to_pylist() == [{"id": 7, "price": 6}]

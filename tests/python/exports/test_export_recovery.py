@@ -240,7 +240,7 @@ def test_declared_field_missing_from_source_logs_warning(
         producer.send_table(lake.topic, [{"city": "a", "n": 1}], key="city", keep=keep)
     lake.send([{"n": 2, "tip": None}])
     lake.run(schema=WITH_CITY | {"tip": pa.int64()})
-    assert re.findall(r"writes nulls for the field '(\w+)'.*keep=True", caplog.text) == ([] if keep else ["city"])
+    assert re.findall(r"writes nulls for the field '(\w+)'", caplog.text) == ([] if keep else ["city"])
     assert lake.column("city") == ["a" if keep else None, None]
 
 

@@ -139,4 +139,4 @@ def save_all(run: Run, batch: Sequence[sl.Message]) -> None:
 
 def queue_run(run: Run) -> None:
     with sl.connect(run.bootstrap_servers) as client:
-        client.queue("orders", group_id="billing").run(lambda job: save(run, job.value), workers=2)
+        client.queue("orders", group_id="billing").process(lambda job: save(run, job.value), workers=2)

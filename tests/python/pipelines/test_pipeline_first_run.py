@@ -190,7 +190,7 @@ def test_missing_write_permission_is_reported_at_startup(
 
 def test_own_output_used_as_table_must_be_keyed_and_compacted(cluster: sl.Cluster) -> None:
     send(cluster, [1])
-    inputs = {"events": "in", "own": sl.table("out", key_format="ts", schema=TIMES)}
+    inputs = {"events": "in", "own": sl.table("out", key="ts", schema=TIMES)}
     run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
     assert cluster.topic("out").configs()["cleanup.policy"].value == "compact"
     with pytest.warns(UserWarning, match="has no key= for topic out"):
@@ -241,7 +241,7 @@ def test_all_null_column_works_in_any_function_until_type_is_known(cluster: sl.C
 
 
 def test_table_with_errors_null_continues_after_a_bad_record(cluster: sl.Cluster) -> None:
-    inputs = {"events": "in", "known": sl.table("known", key_format="id", errors="null")}
+    inputs = {"events": "in", "known": sl.table("known", key="id", errors="null")}
     for value, key in [("oops", '{"id":1}'), ({"id": 2}, '{"id":2}'), ("{}", "3")]:
         put(cluster, value, topic="known", key=key)
     send(cluster, [1, 2, 3])

@@ -74,7 +74,7 @@ def test_read_options_appear_in_every_reader_signature(cluster: sl.Cluster) -> N
         assert parameters.isdisjoint({"value", "isolation"})
 
 
-def test_legacy_read_keywords_still_work(cluster: sl.Cluster) -> None:
+def test_every_reader_accepts_the_same_formats(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("older", {"n": 1}, key="a").result()
     topic = cluster.topic("older")
@@ -87,5 +87,3 @@ def test_legacy_read_keywords_still_work(cluster: sl.Cluster) -> None:
     with topic.stream("earliest", **options) as stream:
         assert next(stream).to_pylist() == expected
     assert sl.rows("t", **formats) == sl.rows("t", key_format="text", value_format="json")
-    value: dict[str, Any] = {"value": "json"}
-    assert sl.table("t", **value) == sl.table("t", value_format="json")

@@ -56,10 +56,10 @@ def test_start_resolves_latest_offsets_before_returning(cluster: sl.Cluster) -> 
 @pytest.mark.matrix
 @pytest.mark.filterwarnings("ignore:start is offset 2")
 @pytest.mark.parametrize("by_reset", [False, True])
-@pytest.mark.parametrize("kind", ["time", "offset", "list", "dict"])
+@pytest.mark.parametrize("kind", ["time", "offset"])
 def test_future_start_position_is_preserved_across_runs(cluster: sl.Cluster, kind: str, by_reset: bool) -> None:
     soon = dt.datetime.now(UTC) + dt.timedelta(minutes=10)
-    start = {"time": soon, "offset": 2, "list": [2], "dict": {0: 2}}[kind]
+    start = soon if kind == "time" else 2
     send(cluster, [0])
     if by_reset:
         pipeline(cluster).reset(start)
@@ -67,6 +67,13 @@ def test_future_start_position_is_preserved_across_runs(cluster: sl.Cluster, kin
     send(cluster, [1])
     put(cluster, {"ts": 2}, timestamp=int(soon.timestamp() * 1000) + 1000)
     assert run(cluster, window=None) == [2]
+
+
+@pytest.mark.parametrize("start", [[2], {0: 2}])
+def test_partition_offsets_past_the_end_are_rejected(cluster: sl.Cluster, start: Any) -> None:
+    send(cluster, [0])
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match="offset 2 of in-0, which ends at 1"):
+        run(cluster, window=None, start=start)
 
 
 def test_start_and_end_times_select_the_same_records_as_a_scan(cluster: sl.Cluster) -> None:
@@ -147,7 +154,7 @@ def test_table_columns_match_in_preview_and_apply(cluster: sl.Cluster) -> None:
     schema = pa.schema({"id": pa.int64(), "n": pa.int64()})
     inputs = {
         "events": "in",
-        "known": sl.table("out", key_format="user", columns={"user": "id", "m": "n"}, schema=schema),
+        "known": sl.table("out", key="user", columns={"user": "id", "m": "n"}, schema=schema),
     }
     job = pipeline(cluster, "FROM known", inputs=inputs, window=None)
     rows = [{"id": 1, "n": 1}, {"id": 1, "n": 2}]

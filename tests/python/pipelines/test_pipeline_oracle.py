@@ -167,7 +167,7 @@ def test_totals_read_from_own_output_count_each_row_once(
 ) -> None:
     rng = random.Random(seed)
     crash_often(monkeypatch, rng)
-    totals = sl.table("out", key_format="who", schema=pa.schema({"who": pa.string(), "total": pa.int64()}))
+    totals = sl.table("out", key="who", schema=pa.schema({"who": pa.string(), "total": pa.int64()}))
     query = """SELECT who, sum(amount) + coalesce(any_value(total), 0) AS total
                FROM a LEFT JOIN totals USING (who) WHERE who IS NOT NULL GROUP BY who"""
     run_through(own, rng, ["a"], query, inputs={"a": sl.rows("a", schema=SCHEMA), "totals": totals}, key="who")

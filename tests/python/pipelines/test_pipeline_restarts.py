@@ -210,7 +210,7 @@ def test_table_input_keeps_updating_while_no_rows_arrive(cluster: sl.Cluster, mo
     monkeypatch.setattr(KeptTable, "read", noting)
     put(cluster, {"country": "NO"}, topic="users", key="ada")
     send(cluster, [])
-    inputs = {"events": sl.rows("in", schema=TIMES), "users": sl.table("users", key_format="user")}
+    inputs = {"events": sl.rows("in", schema=TIMES), "users": sl.table("users", key="user")}
     with pipeline(
         cluster, "SELECT ts, country FROM events LEFT JOIN users ON true", inputs=inputs, window=None
     ).start() as live:
@@ -269,7 +269,7 @@ def test_table_falls_back_to_record_key_if_value_has_no_key_column(cluster: sl.C
     put(cluster, {"c": "SE", "k": "bob"}, topic="users", key="bob")
     put(cluster, None, topic="users", key=b"\xff")
     put(cluster, {"k": "ada"}, {"k": "bob"})
-    inputs = {"events": "in", "users": sl.table("users", key_format="k")}
+    inputs = {"events": "in", "users": sl.table("users", key="k")}
     joined = pipeline(cluster, "SELECT c FROM events LEFT JOIN users USING (k)", inputs=inputs, window=None).preview()
     assert sorted(joined["c"]) == ["NO", "SE"]
 

@@ -4,7 +4,6 @@ import datetime as dt
 import itertools
 import json
 import random
-import warnings
 from collections.abc import Callable
 from decimal import Decimal
 from pathlib import Path
@@ -90,11 +89,12 @@ def test_send_table_writes_or_reports_every_row(topic: sl.Topic, producer: sl.Pr
 def test_send_table_warns_when_timestamp_precision_is_lost(topic: sl.Topic, producer: sl.Producer, unit: Any) -> None:
     whole = pd.Timestamp.now("UTC").floor("ms").as_unit(unit)
     frame = pd.DataFrame({"at": [whole, whole + pd.Timedelta(1, unit)], "n": 1})
-    producer.send_table(topic.name, frame[:1], timestamp="at")
+    producer.send_table(topic.name, frame[:1], timestamp="at", keep=False)
+    producer.send_table(topic.name, frame, timestamp="at")
     producer.send_table(topic.name, frame, timestamp="at", value=["at", "n"])
     for holder in (frame, frame.to_dict("records"), pl.from_pandas(frame)):
         with pytest.warns(UserWarning, match='"at" has fractions of a millisecond') as warned:
-            producer.send_table(topic.name, holder, timestamp="at")
+            producer.send_table(topic.name, holder, timestamp="at", keep=False)
         assert len(warned) == 1
 
 
@@ -147,25 +147,26 @@ def test_copying_mixed_type_column_read_as_text_warns(
 
 
 @pytest.mark.parametrize(("unit", "zone"), [("s", None), ("ms", "UTC"), ("us", None), ("ns", "Asia/Tokyo")])
-def test_every_reader_warns_about_wrong_timestamp_unit(
+def test_every_reader_rejects_a_wrong_timestamp_unit(
     topic: sl.Topic, put: Callable[..., None], unit: str, zone: Any
 ) -> None:
     put({"a": 1_700_000_000_000})
-    options: dict[str, Any] = {"value": "json", "schema": pa.schema({"a": pa.timestamp(unit, zone)})}
+    options: dict[str, Any] = {"value_format": "json", "schema": pa.schema({"a": pa.timestamp(unit, zone)})}
 
     def follow(_: sl.Scan) -> object:
         with topic.stream(0, max_wait=0, **options) as stream:
             return next(stream)
 
     for read in (sl.Scan.to_pyarrow, sl.Scan.to_polars, sl.Scan.to_pandas, pa.table, follow):
-        with warnings.catch_warnings(record=True) as warned:
-            warnings.simplefilter("always", UserWarning)
+        if unit == "ms":
             read(topic.scan(**options))
-        assert ["look like milliseconds" in str(warning.message) for warning in warned] == [True] * (unit != "ms")
+            continue
+        with pytest.raises((sl.errors.InvalidRecordError, pa.ArrowInvalid), match="look like milliseconds"):
+            read(topic.scan(**options))
 
 
 @pytest.mark.parametrize("factor", [1, 10**6, 10**9])
-def test_timestamp_arguments_in_wrong_unit_warn(
+def test_timestamp_arguments_in_wrong_unit_raise(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, factor: int
 ) -> None:
     topic, number = new_topic(retention_ms=-1, message_timestamp_type="LogAppendTime"), 1_700_000_000 * factor
@@ -175,7 +176,7 @@ def test_timestamp_arguments_in_wrong_unit_warn(
         lambda: topic.scan().since(number),
     ]
     for path in paths:
-        with pytest.warns(UserWarning, match="is read as milliseconds"):
+        with pytest.raises(ValueError, match="must be in milliseconds"):
             path()
 
 

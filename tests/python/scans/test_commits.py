@@ -238,23 +238,21 @@ def test_small_limit_reads_partitions_round_robin(twenty: sl.Topic) -> None:
     assert [[row["n"] for row in rows] for rows in received] == [*([n] for n in range(20)), []]
 
 
-@pytest.mark.parametrize("strict", [False, True])
-def test_an_overlapping_run_is_reported(trips: sl.Topic, strict: bool) -> None:
-    slow = new_rows(trips, strict=strict)
+def test_an_overlapping_run_raises_and_commits_nothing(trips: sl.Topic) -> None:
+    slow = new_rows(trips)
     new_rows(trips, limit=3).commit()
-    report = pytest.raises(IllegalGenerationError, match="another run") if strict else pytest.warns(match="another run")
-    with report:
+    with pytest.raises(IllegalGenerationError, match="another run"):
         slow.commit()
-    assert new_rows(trips).count() == (27 if strict else 0)
+    assert new_rows(trips).count() == 27
 
 
 def test_a_rewound_group_is_not_moved_past_unread_rows(cluster: sl.Cluster, trips: sl.Topic) -> None:
     new_rows(trips, limit=6).commit()
     scan = new_rows(trips)
     cluster.admin().alter_offsets(trips.name, {(trips.name, 0): 0})
-    with pytest.warns(UserWarning, match="from offset 2 to 0"):
+    with pytest.raises(IllegalGenerationError, match="from offset 2 to 0"):
         scan.commit()
-    assert ids(new_rows(trips)) == list(range(10))
+    assert ids(new_rows(trips))[:10] == list(range(10))
 
 
 def test_a_pickled_scan_commits_and_a_retry_is_not_an_overlap(trips: sl.Topic) -> None:

@@ -123,7 +123,7 @@ def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> 
 @pytest.mark.peer
 def test_spark_stream_resumes_from_checkpoint(spark: Any, cluster: sl.Cluster, tmp_path: Path) -> None:
     topic = cluster.create_topic("engines-stream", num_partitions=2)
-    options = {"bootstrap_servers": cluster.bootstrap_servers, "value": "json", "start": "earliest"}
+    options = {"bootstrap_servers": cluster.bootstrap_servers, "value_format": "json", "start": "earliest"}
 
     def catch_up() -> list[int]:
         rows = spark.readStream.format("strandline").options(**options).load(topic.name).select("id")

@@ -54,7 +54,7 @@ PANDAS = {
     "timedelta": (pd.to_timedelta(["1.5s"]), "PT1.5S"),
     "sparse": (pd.arrays.SparseArray([1.5]), Decimal("1.5")),
     "nullable": (pd.array([LARGE], "Int64"), LARGE),
-    "time zone": (pd.DatetimeIndex([NOON.tz_convert("Europe/Berlin")]), "2026-01-01T12:00:00Z"),
+    "time zone": (pd.DatetimeIndex([NOON.tz_convert("Europe/Berlin")]), "2026-01-01T12:00:00+00:00"),
     "long double": (np.array([1.5], "longdouble"), Decimal("1.5")),
     "decimal": ([Decimal("1.50")], Decimal("1.50")),
     "uuid": ([ID], str(ID)),
@@ -64,8 +64,8 @@ PANDAS = {
     "large integer": ([2**70], 2**70),
     "enum": ([Color.RED], "red"),
     "lists": ([[LARGE, None, "a"]], [LARGE, None, "a"]),
-    "objects": ([{"a": {1: ID, "b": NOON}}], {"a": {"1": str(ID), "b": "2026-01-01T12:00:00Z"}}),
-    "times in lists": ([[NOON.tz_convert("Europe/Berlin")]], ["2026-01-01T12:00:00Z"]),
+    "objects": ([{"a": {1: ID, "b": NOON}}], {"a": {"1": str(ID), "b": "2026-01-01T12:00:00+00:00"}}),
+    "times in lists": ([[NOON.tz_convert("Europe/Berlin")]], ["2026-01-01T12:00:00+00:00"]),
 }
 
 
@@ -119,7 +119,7 @@ def test_pandas_index_is_sent_unless_it_is_row_numbers(
 
 def test_an_index_may_be_the_key(send: Send, topic: sl.Topic) -> None:
     frame = CITIES.set_index(pd.RangeIndex(1, 4, name="id"))
-    assert send(frame, key="id")[0] == {"city": "Oslo"}
+    assert send(frame, key="id")[0] == {"city": "Oslo", "id": 1}
     assert topic.scan(key_format="int64").to_pyarrow()["key"].to_pylist() == [1, 2, 3]
 
 
@@ -169,7 +169,7 @@ ARROW = {
     "duration": (pa.array([1500, None], pa.duration("ms")), ["PT1.5S", None]),
     "time zone in a struct": (
         pa.array([{"at": NOON}, None], pa.struct([("at", pa.timestamp("s", "Europe/Berlin"))])),
-        [{"at": "2026-01-01T12:00:00Z"}, None],
+        [{"at": "2026-01-01T12:00:00+00:00"}, None],
     ),
 }  # fmt: skip
 

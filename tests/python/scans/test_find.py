@@ -84,7 +84,7 @@ def test_find_traces_a_value_across_topics_and_groups(tmp_path: Path) -> None:
     expected = [
         ("orders", None, '{"id":4711,"to":"K\u00f6ln"}', None, ["billing"], ["archive", "other"]),
         ("payments", None, '{"order":4711}', None, [], []),
-        ("parcels", "4711", '{"kg":2}', None, [], []),
+        ("parcels", "4711", '{"id":4711,"kg":2}', None, [], []),
         ("mails", None, "\\xff", None, [], []),
         ("refunds", None, "4711", "aborted", [], []),
     ]

@@ -92,15 +92,14 @@ def test_an_expired_row_warns_before_the_next_batch_is_read(
     assert any("retention may delete it" in message for message in seen)
 
 
-def test_uuid_keys_warn_until_a_format_is_chosen(producer: sl.Producer, topic: sl.Topic) -> None:
+def test_uuid_keys_are_text_unless_binary_is_chosen(producer: sl.Producer, topic: sl.Topic) -> None:
     key = uuid.UUID(int=7)
     rows = [{"id": key, "plan": "old"}]
-    with pytest.warns(UserWarning, match='pass key_format="text"'):
-        producer.send_table(topic, rows, key="id")
     producer.send_table(topic, rows, key="id", key_format="binary")
+    producer.send_table(topic, rows, key="id")
     producer.send_table(topic, rows, key="id", key_format="text")
     producer.send(topic, None, key=key).result()
-    assert topic.to_pyarrow()["key"].to_pylist() == [key.bytes] * 2 + [str(key).encode()] * 2
+    assert topic.to_pyarrow()["key"].to_pylist() == [key.bytes] + [str(key).encode()] * 3
 
 
 def test_html_timeline_preserves_gaps(topic: sl.Topic, put: Callable[..., None]) -> None:

@@ -78,7 +78,7 @@ def test_json_keys_are_structs_widened_to_fit_all_records(topic: sl.Topic, produ
 
 
 def test_preview_detects_formats_but_data_keeps_default_format(topic: sl.Topic, producer: sl.Producer) -> None:
-    producer.send_table(topic, [{"who": "ada", "item": "tea"}], key="who", value_format="avro")
+    producer.send_table(topic, [{"who": "ada", "item": "tea"}], key="who", keep=False, value_format="avro")
     head = topic.head(columns=["key", "value"])
     assert repr(head).splitlines()[::2] == ["key     item", "ada     tea"]
     assert repr(head).endswith('shown with key_format="text", value_format="schema"')

@@ -5,7 +5,6 @@ import io
 import json
 import math
 import uuid
-import warnings
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -91,22 +90,13 @@ def test_unsampled_field_becomes_a_column_or_is_reported(
         with pytest.raises(duckdb.Error, match="missing from the inferred schema"):
             scan.to_duckdb().fetchall()
     for read in (lambda: pa.table(scan), lambda: pl.DataFrame(scan)):
-        with pytest.warns(
-            UserWarning, match=r"missing from the inferred schema.*: at\.y \(1 record\), timestamp \(1 record\)"
-        ) as caught:
+        with pytest.raises(Exception, match=r"missing from the inferred schema: at\.y, timestamp"):
             read()
-        assert len(caught) == 1
-    # If columns are selected, no warning about other fields appears.
+    # If columns are selected, other fields are not missing.
     assert sum(batch.num_rows for batch in topic.scan(value_format="json", columns=["id"]).to_batches()) == MANY + 1
-    with (
-        topic.stream(start=490, value_format="json", max_wait=0) as stream,
-        warnings.catch_warnings(record=True) as warned,
-    ):
-        warnings.simplefilter("always", UserWarning)
-        rows = 0
-        while rows < MANY - 489:
-            rows += next(stream).num_rows
-    assert len([warning for warning in warned if "timestamp (1 record)" in str(warning.message)]) == 1
+    with topic.stream(490, "latest", value_format="json", max_wait=0) as stream:
+        rows = [row for batch in stream for row in batch.to_pylist()]
+    assert (rows[10]["at"], rows[10]["value.timestamp"]) == ({"x": 1, "y": 2}, "new")
 
 
 def test_valid_records_are_returned_before_decode_error(sent: Callable[..., sl.Topic]) -> None:
@@ -310,17 +300,16 @@ def test_colliding_field_names_are_reported(topic: sl.Topic, producer: sl.Produc
 
 
 @pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [1]), ({"a": None}, {"a": True})])
-def test_a_value_that_becomes_text_is_reported(topic: sl.Topic, producer: sl.Producer, usual: Any, rare: Any) -> None:
+def test_an_untyped_column_never_becomes_text(topic: sl.Topic, producer: sl.Producer, usual: Any, rare: Any) -> None:
     producer.send_table(topic.name, [{"id": n, "x": rare if n == 777 else usual} for n in range(3_000)])
-    with pytest.warns(UserWarning, match="column x had no value"):
-        list(topic.scan(value_format="json").to_batches())
-    with pytest.warns(UserWarning, match="column x had no value"):
-        pa.table(topic.scan(value_format="json"))
-    with (
-        topic.stream(777, value_format="json", max_wait=0) as stream,
-        pytest.warns(UserWarning, match="column x"),
-    ):
-        next(stream)
+    scan = topic.scan(value_format="json")
+    with pytest.raises(ValueError, match=r"column x .* had no values"):
+        list(scan.to_batches())
+    with pytest.raises(pa.ArrowInvalid, match=r"column x .* had no values"):
+        pa.table(scan)
+    assert scan.to_pyarrow()["x"][777].as_py() == rare
+    with topic.stream(777, value_format="json", max_wait=0) as stream:
+        assert next(stream)["x"][0].as_py() == rare
 
 
 def test_rare_field_can_be_selected_and_is_not_silently_dropped(cluster: sl.Cluster, topic: sl.Topic) -> None:

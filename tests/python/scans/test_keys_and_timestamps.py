@@ -37,12 +37,12 @@ def values(topic: sl.Topic) -> list[Any]:
 @pytest.mark.parametrize(
     ("options", "key", "value"),
     [
-        ({}, struct.pack(">q", 7), {"a": 1}),
-        ({"keep_key": True}, struct.pack(">q", 7), {"id": 7, "a": 1}),
-        ({"key_format": "text"}, b"7", {"a": 1}),
-        ({"key_format": "text", "keep_key": True}, b"7", {"id": 7, "a": 1}),
+        ({}, struct.pack(">q", 7), {"id": 7, "a": 1}),
+        ({"keep": False}, struct.pack(">q", 7), {"a": 1}),
+        ({"key_format": "text"}, b"7", {"id": 7, "a": 1}),
+        ({"key_format": "text", "keep": False}, b"7", {"a": 1}),
         ({"key_format": "text", "value": ["id"]}, b"7", {"id": 7}),
-        ({"key": ["id"], "keep_key": True}, b'{"id":7}', {"id": 7, "a": 1}),
+        ({"key": ["id"]}, b'{"id":7}', {"id": 7, "a": 1}),
     ],
 )
 def test_a_key_is_binary_or_text_and_may_stay_in_the_value(
@@ -100,18 +100,18 @@ def test_coerced_float_key_warns_after_arrow_or_polars_conversion(topic: sl.Topi
             producer.send_table(topic.name, converted, key="id")
 
 
-def test_send_table_accepts_datetime64_and_warns_on_epoch_seconds(topic: sl.Topic, producer: sl.Producer) -> None:
-    with pytest.warns(UserWarning, match="multiply seconds"):
+def test_send_table_accepts_datetime64_and_rejects_epoch_seconds(topic: sl.Topic, producer: sl.Producer) -> None:
+    with pytest.raises(ValueError, match="multiply it by 1000"):
         producer.send_table(topic.name, [{"at": MILLIS // 1_000, "a": 1}], timestamp="at")
     producer.send_table(topic.name, [{"at": np.datetime64("2020-01-01"), "a": 1}], timestamp="at")
-    assert topic.to_polars(progress=False)["timestamp"].dt.year().to_list() == [1970, 2020]
+    assert topic.to_polars(progress=False)["timestamp"].dt.year().to_list() == [2020]
 
 
 @pytest.mark.parametrize("timestamp", ["20231114", 1_700_000_000, "1700000000", np.int64(1_700_000_000)])
-def test_ambiguous_numeric_timestamps_warn(topic: sl.Topic, put: Callable[..., None], timestamp: Any) -> None:
-    with pytest.warns(UserWarning, match="read as milliseconds"):
+def test_ambiguous_numeric_timestamps_raise(topic: sl.Topic, put: Callable[..., None], timestamp: Any) -> None:
+    with pytest.raises(ValueError, match="milliseconds"):
         put("x", timestamp=timestamp)
-    with pytest.warns(UserWarning, match="read as milliseconds"):
+    with pytest.raises(ValueError, match="milliseconds"):
         topic.scan().since(timestamp)
 
 

@@ -14,7 +14,8 @@ import strandline as sl
         ("to_pandas", "group_id", "sl.committed('x')"),
         ("scan", "max_rows", "use limit="),
         ("scan", "since", "use start="),
-        ("stream", "end", "stop_at_end=True"),
+        ("stream", "until", "use end="),
+        ("scan", "value", "use value_format='x'"),
         ("stream", "batch_size", "use batch_rows="),
         ("scan", "colour", "Topic.scan() got an unexpected keyword argument 'colour'"),
     ],
@@ -22,3 +23,8 @@ import strandline as sl
 def test_a_guessed_keyword_gets_a_hint(topic: sl.Topic, method: str, keyword: str, hint: str) -> None:
     with pytest.raises(TypeError, match=re.escape(hint)):
         getattr(topic, method)(**{keyword: "x"})
+
+
+def test_a_partition_count_is_not_mistaken_for_a_config(cluster: sl.Cluster) -> None:
+    with pytest.raises(TypeError, match="use num_partitions=3"):
+        cluster.create_topic("guessed", partitions=3)

@@ -146,14 +146,14 @@ def test_null_cells_count_against_the_limit(cluster: sl.Cluster) -> None:
     assert sum(batch.num_rows for batch in read) == 10
 
 
-def test_read_that_ends_at_its_limit_warns(cluster: sl.Cluster) -> None:
+def test_read_that_ends_at_its_limit_raises_at_an_omitted_field(cluster: sl.Cluster) -> None:
     topic = cluster.create_topic("undeclared")
     with cluster.producer() as producer:
         producer.send(topic, {"id": 0, "early": 1})
         producer.send(topic, {"id": 1, "late": 1})
     read = LimitedRead(topic.scan(value_format="json", schema={"id": pa.int64()})._native.continued(), 1)
 
-    with pytest.warns(UserWarning, match="early"):
+    with pytest.raises(ValueError, match="early"):
         list(read)
 
     assert read.reader.left_out == ["early"]

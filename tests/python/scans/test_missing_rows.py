@@ -1,4 +1,4 @@
-"""Tests that a read reports exactly which rows are missing, with a warning or, if strict, an error."""
+"""Tests that a read raises if requested rows are missing. A scan of whatever remains only warns."""
 
 import datetime as dt
 import pickle
@@ -41,44 +41,41 @@ def expire(cluster: sl.Cluster, topic: sl.Topic) -> Callable[[int], object]:
     return lambda offset: cluster.admin().delete_records({(topic.name, 0): offset})
 
 
-@pytest.mark.parametrize(("start", "end", "rows"), [(hour(2), hour(8), 3), (hour(0), hour(3), 0), (2, "latest", 5)])
-def test_a_deleted_start_is_reported(
-    hours: sl.Topic, expire: Callable[[int], object], start: Any, end: Any, rows: int
-) -> None:
+@pytest.mark.parametrize(("start", "end"), [(hour(2), hour(8)), (hour(0), hour(3)), (2, "latest")])
+def test_a_deleted_start_raises(hours: sl.Topic, expire: Callable[[int], object], start: Any, end: Any) -> None:
     expire(5)
-    with pytest.warns(UserWarning, match="deleted records . to 5"):
-        assert hours.scan(start, end).count() == rows
-    with pytest.raises(OffsetOutOfRangeError):
-        hours.scan(start, end, strict=True)
+    with pytest.raises(OffsetOutOfRangeError, match=r"DeleteRecords deleted.*'earliest'"):
+        hours.scan(start, end)
+    assert hours.scan("earliest").count() == 5
 
 
 def test_since_stream_and_sql_report_deleted_time_range(
     cluster: sl.Cluster, hours: sl.Topic, expire: Callable[[int], object]
 ) -> None:
-    earlier = hours.scan(strict=True)
+    earlier = hours.scan()
     expire(3)
     with pytest.raises(OffsetOutOfRangeError, match="time range"):
         earlier.since(hour(1))
     with pytest.raises(OffsetOutOfRangeError, match="time range"):
-        hours.stream(hour(1), strict=True)
-    with pytest.warns(UserWarning, match="time range"):
+        hours.stream(hour(1))
+    with pytest.raises(OffsetOutOfRangeError, match="time range"):
         cluster.sql(f'SELECT count(*) FROM "{hours.name}"', start=hour(1))
 
 
 def test_deleted_records_outside_scan_are_not_reported(hours: sl.Topic, expire: Callable[[int], object]) -> None:
-    latest = hours.latest(strict=True)
+    latest = hours.latest()
     expire(3)
     assert latest.to_pyarrow().num_rows == 5
-    assert hours.scan(hour(4), strict=True).count() == 6
-    assert hours.scan(hour(3), strict=True).count() == 7
-    assert hours.scan(hour(1), hour(1), strict=True).count() == 0
-    assert hours.scan(1, 1, strict=True).count() == 0
-    assert hours.scan(6, strict=True).within({0: (0, 8)}).count() == 2
+    assert hours.scan(hour(4)).count() == 6
+    assert hours.scan(hour(3)).count() == 7
+    assert hours.scan(hour(1), hour(1)).count() == 0
+    assert hours.scan(1, 1).count() == 0
+    assert hours.scan(6).within({0: (0, 8)}).count() == 2
 
 
 def test_deleted_records_beyond_limit_are_not_reported(cluster: sl.Cluster, twenty: sl.Topic) -> None:
     cluster.admin().delete_records({(twenty.name, 1): 3})
-    assert twenty.scan(0, limit=2, strict=True).count() == 2
+    assert twenty.scan(0, limit=2).count() == 2
 
 
 def test_an_idle_partition_is_not_missing_recent_rows() -> None:
@@ -87,9 +84,9 @@ def test_an_idle_partition_is_not_missing_recent_rows() -> None:
         producer.send(topic, "old").result()
         cluster.clock.advance("2h")
         assert topic.earliest_offsets() == [1]
-        assert topic.scan("10m", strict=True).count() == 0
+        assert topic.scan("10m").count() == 0
         with pytest.raises(OffsetOutOfRangeError):
-            topic.scan("3h", strict=True)
+            topic.scan("3h")
 
 
 @pytest.mark.parametrize("cause", ["age", "size limit", "DeleteRecords"])
@@ -104,10 +101,10 @@ def test_only_expiry_by_age_leaves_a_recent_time_range_complete(cause: str) -> N
             cluster.admin().delete_records({(topic.name, 0): 2})
 
         if cause == "age":
-            assert topic.scan("1h", strict=True).count() == 2
+            assert topic.scan("1h").count() == 2
         else:
             with pytest.raises(OffsetOutOfRangeError, match="time range"):
-                topic.scan("1h", strict=True)
+                topic.scan("1h")
 
 
 @pytest.mark.parametrize("stop_at_end", [False, True])
@@ -131,7 +128,7 @@ def test_a_stream_commits_past_a_trailing_aborted_transaction(
         else:
             until("the marker is committed", has_committed_everything)
     cluster.admin().delete_records({(topic.name, 0): 3})
-    assert topic.scan(sl.committed(topic.name), strict=True).count() == 0
+    assert topic.scan(sl.committed(topic.name)).count() == 0
 
 
 def test_latest_warns_if_compaction_may_have_replaced_records_before_its_end() -> None:
@@ -169,13 +166,14 @@ READS: dict[str, Callable[[sl.Scan], int]] = {
 
 @pytest.mark.parametrize("read", READS)
 def test_retention_during_a_read_is_reported(hours: sl.Topic, expire: Callable[[int], object], read: str) -> None:
-    lenient = hours.scan(1, 8, value_format="json")
-    strict = hours.scan(1, 8, value_format="json", strict=True)
+    remaining = hours.scan(value_format="json")
+    pinned = [hours.scan(1, 8, value_format="json"), hours.scan(value_format="json", strict=True)]
     expire(6)
-    with pytest.warns(UserWarning, match="deleted records 1 to 6"):
-        assert READS[read](lenient) == 2
-    with pytest.raises((OffsetOutOfRangeError, pa.ArrowInvalid), match="deleted records 1 to 6"):
-        READS[read](strict)
+    with pytest.warns(UserWarning, match="deleted records 0 to 6"):
+        assert READS[read](remaining) == 4
+    for scan in pinned:
+        with pytest.raises((OffsetOutOfRangeError, pa.ArrowInvalid), match=r"deleted records . to 6"):
+            READS[read](scan)
 
 
 def test_a_time_filter_does_not_hide_a_gap(hours: sl.Topic, expire: Callable[[int], object]) -> None:
@@ -193,7 +191,8 @@ def test_the_command_line_reports_an_expired_time_range(
         put("row", timestamp=hour(number))
     expire(2)
     command = [strandline_binary(), "scan", topic.name, "--start", "2026-03-01", "-b", cluster.bootstrap_servers]
-    done = subprocess.run(command, capture_output=True, text=True, check=True)
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (1, "")
     assert "rows of the time range may be missing" in done.stderr
 
 
@@ -211,8 +210,12 @@ def test_a_group_reports_the_expiry_of_a_new_partition(
     cluster.admin().create_partitions(topic.name, 2)
     producer.send(topic, "unread", partition=1).result()
     cluster.admin().delete_records({(topic.name, 1): 1})
-    with pytest.warns(UserWarning, match=f"records 0 to 1 of {topic.name}-1"):
+    with pytest.raises(OffsetOutOfRangeError, match=f"{topic.name}-1, which starts at offset 1") as raised:
         topic.scan(sl.committed(topic.name))
+
+    _, advice = str(raised.value).split("call ")
+    eval(advice.removesuffix(" (OFFSET_OUT_OF_RANGE)"), {"admin": cluster.admin})
+    assert topic.scan(sl.committed(topic.name)).count() == 0
 
 
 def test_job_scan_fails_when_records_are_deleted_mid_read(

@@ -46,7 +46,7 @@ def test_parallel_scan_preserves_order_values_and_error_position(cluster: sl.Clu
                 raise CrashError
     settle(cluster, topic.name)
     expected = [{name: json.loads(text).get(name) for name in SCHEMA.names} for text in values]
-    options: dict[str, Any] = {"value": "json", "schema": SCHEMA, "columns": SCHEMA.names}
+    options: dict[str, Any] = {"value_format": "json", "schema": SCHEMA, "columns": SCHEMA.names}
     assert topic.scan(**options).to_pyarrow().to_pylist() == expected
 
     with cluster.producer() as producer:

@@ -15,11 +15,9 @@ def load(cluster: sl.Cluster, name: str, rows: int, partition: int = 0) -> None:
         producer.send_table(name, [{"n": n} for n in range(rows)], partition=partition)
 
 
-def assert_reported(read: Callable[[bool], sl.Scan], rows: int, message: str) -> None:
+def assert_raises(read: Callable[[], sl.Scan], message: str) -> None:
     with pytest.raises(OffsetOutOfRangeError, match=message):
-        read(True)
-    with pytest.warns(UserWarning, match=message):
-        assert read(False).count() == rows
+        read()
 
 
 @pytest.mark.parametrize("pin", ["within", "pickled", "positions", "offset"])
@@ -27,36 +25,36 @@ def test_missing_offsets_are_reported(cluster: sl.Cluster, topic: sl.Topic, pin:
     load(cluster, topic.name, 20)
     ranges, positions = json.loads(json.dumps([topic.scan().ranges, topic.scan().positions]))
 
-    def read(strict: bool) -> sl.Scan:
+    def read() -> sl.Scan:
         if pin in ("positions", "offset"):
-            return topic.scan(0, positions if pin == "positions" else 20, strict=strict)
-        scan = topic.scan(strict=strict).select("offset")
+            # A single end offset applies to every partition, so only a strict scan requires each one to reach it.
+            return topic.scan(0, positions) if pin == "positions" else topic.scan(0, 20, strict=True)
+        scan = topic.scan().select("offset")
         return (pickle.loads(pickle.dumps(scan)) if pin == "pickled" else scan).within(ranges)
 
     load(cluster, topic.name, 3)
-    assert read(True).count() == 20
+    assert read().count() == 20
     cluster.admin().delete_records({(topic.name, 0): 5})
-    assert_reported(read, 15, "DeleteRecords deleted")
+    assert_raises(read, "DeleteRecords deleted")
     topic.delete()
     load(cluster, topic.name, 8)
-    assert_reported(read, 8, "end offset 20 is out of range .* ends at offset 8")
+    assert_raises(read, "end offset 20 is out of range .* ends at offset 8")
 
 
 def test_changed_partitions_are_reported(cluster: sl.Cluster, topic: sl.Topic) -> None:
     load(cluster, topic.name, 2)
-    assert_reported(lambda strict: topic.scan(strict=strict).within({1: (0, 3)}), 0, "has no partition 1")
+    assert_raises(lambda: topic.scan().within({1: (0, 3)}), "has no partition 1")
     cluster.admin().create_partitions(topic.name, 2)
     load(cluster, topic.name, 3, partition=1)
-    assert_reported(lambda strict: topic.scan(end={0: 2}, strict=strict), 5, r"pass partitions=\[0\]")
-    assert topic.scan(end={0: 2}, partitions=[0], strict=True).count() == 2
+    assert_raises(lambda: topic.scan(end={0: 2}), r"pass partitions=\[0\]")
+    assert topic.scan(end={0: 2}, partitions=[0]).count() == 2
 
 
-def test_an_end_without_a_start_warns_of_deleted_records(cluster: sl.Cluster, topic: sl.Topic) -> None:
+def test_an_end_without_a_start_raises_after_deletion(cluster: sl.Cluster, topic: sl.Topic) -> None:
     load(cluster, topic.name, 4)
     cluster.admin().delete_records({(topic.name, 0): 1})
-    with pytest.warns(UserWarning, match='pass start="earliest"'):
-        topic.scan(end={0: 4})
-    assert topic.scan("earliest", {0: 4}, strict=True).count() == 3
+    assert_raises(lambda: topic.scan(end={0: 4}), 'pass start="earliest"')
+    assert topic.scan("earliest", {0: 4}).count() == 3
 
 
 def test_compaction_is_reported() -> None:

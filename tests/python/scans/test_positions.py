@@ -184,7 +184,7 @@ def test_with_block_commits_scan_only_on_success(cluster: sl.Cluster, twenty: sl
         with pytest.raises(ValueError, match=r"no group|would skip"), scan:
             pytest.fail("the block must not run")
     cluster.admin().delete_records({(twenty.name, 1): twenty.latest_offsets()[1]})
-    with pytest.warns(UserWarning, match=f"before group {twenty.name} read them"):
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match="alter_offsets"):
         twenty.scan(group)
 
 
@@ -209,18 +209,18 @@ def test_end_before_committed_offset_does_not_rewind_group(topic: sl.Topic, put:
     assert topic.scan({0: 4}, 2).positions == {0: 4}
 
 
-def test_positions_beyond_the_end_warn(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_positions_beyond_the_end_raise(topic: sl.Topic, put: Callable[..., None]) -> None:
     put("x", "y")
     assert topic.scan({"0": 2}).count() == 0
-    with pytest.warns(UserWarning, match="offset 5 of .* ends at 2.*'earliest'"):
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match=r"offset 5 of .* ends at 2.*'earliest'"):
         topic.scan({"0": 5})
 
 
-def test_positions_of_deleted_records_warn(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_positions_of_deleted_records_raise(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
     put(*"abcd")
     cluster.admin().delete_records({(topic.name, 0): 3})
-    with pytest.warns(UserWarning, match="deleted records 1 to 3"):
-        assert topic.scan({"0": 1}).count() == 1
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match="starts at offset 3"):
+        topic.scan({"0": 1})
 
 
 def test_positions_never_move_backward(cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer) -> None:
@@ -234,7 +234,7 @@ def test_positions_never_move_backward(cluster: sl.Cluster, topic: sl.Topic, pro
         topic.scan(nightly, isolation_level="read_uncommitted").commit()
         topic.scan(nightly).commit()
         assert cluster.admin().committed_offsets(topic.name)[topic.name, 0].offset == 3
-        with pytest.warns(UserWarning, match="another run has moved"):
+        with pytest.raises(sl.errors.IllegalGenerationError, match="another run has moved"):
             older.commit()
         assert cluster.admin().committed_offsets(topic.name)[topic.name, 0].offset == 3
 

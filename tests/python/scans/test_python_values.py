@@ -40,7 +40,7 @@ def test_empty_dicts_are_records(topic: sl.Topic, producer: sl.Producer) -> None
     ("cell", "text"),
     [
         (pd.Timestamp(NANOS), NANOS),
-        (pd.Timestamp(NANOS, tz="UTC"), NANOS + "Z"),
+        (pd.Timestamp(NANOS, tz="UTC"), NANOS + "+00:00"),
         (pd.Timedelta(-5), "-PT0.000000005S"),
         (np.datetime64(NANOS), NANOS),
         (np.array([NANOS], "datetime64[ns]"), [NANOS]),
@@ -62,7 +62,7 @@ def test_naive_and_aware_datetimes_remain_distinct(topic: sl.Topic, producer: sl
     producer.send_table(topic.name, pd.DataFrame(rows))
     assert [json.loads(value)["a"] for value in topic.to_pyarrow()["value"].to_pylist()] == [
         "2020-01-01T00:00:00",
-        "2020-01-01T01:00:00Z",
+        "2020-01-01T01:00:00+00:00",
     ] * 2
 
 

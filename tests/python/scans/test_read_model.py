@@ -43,8 +43,13 @@ def scan(faults: Faults, topic: sl.Topic, model: TopicModel) -> Reading:
     yield
 
     warned: list[str] = []
-    with recorded_warnings(warned):
-        records += [record for batch in batches for record in batch.to_pylist()]
+    try:
+        with recorded_warnings(warned):
+            records += [record for batch in batches for record in batch.to_pylist()]
+    except sl.errors.OffsetOutOfRangeError as error:
+        # Rows were deleted from the middle of the result. The model checks that the reported range is gone.
+        model.check([], [], [str(error)])
+        return
     model.check(rows_of(records), expected, warned)
 
 
@@ -99,13 +104,14 @@ def check_fresh_reads(faults: Faults, topic: sl.Topic, model: TopicModel) -> Non
     assert bool(warned) == any(model.log_starts), warned
 
     for since in (1, pick_time(faults, model)):
-        warned = []
-        with recorded_warnings(warned):
+        try:
             recent = topic.scan(columns=COLUMNS).since(since).to_pyarrow()
+        except sl.errors.OffsetOutOfRangeError:
+            assert any(model.log_starts)
+            continue
         model.check(rows_of(recent.to_pylist()), model.rows(since))
-        has_lost_rows = any(time >= since and row not in model.rows() for row, time in model.timestamps.items())
-        assert warned or not has_lost_rows
-        assert all("rows of the time range may be missing" in warning for warning in warned), warned
+        retained = set(model.rows())
+        assert not any(time >= since and row not in retained for row, time in model.timestamps.items())
 
 
 def check_time_lookups(faults: Faults, model: TopicModel) -> None:

@@ -124,7 +124,7 @@ def test_start_and_end_accept_offsets_times_and_keywords(either: sl.Topic, clust
         ({"binary": "huge"}, "binary is \"huge\": it must be 'auto'"),
         ({"partitions": [7]}, "has no partition 7: it has 3"),
         ({"batch_rows": 0}, "batch_rows is 0"),
-        ({"isolation": "serializable"}, 'isolation_level is "serializable"'),
+        ({"isolation_level": "serializable"}, 'isolation_level is "serializable"'),
         ({"errors": "ignore"}, 'errors is "ignore"'),
     ],
 )

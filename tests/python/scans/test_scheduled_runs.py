@@ -1,10 +1,9 @@
-"""A model-based test of scheduled runs: every row is delivered or reported, and only a faulty run repeats rows."""
+"""A model-based test of scheduled runs: every row is committed by exactly one run, or reported as deleted."""
 
 import os
 import pickle
 import random
 import re
-import warnings
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 
@@ -12,6 +11,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline.errors import IllegalGenerationError, OffsetOutOfRangeError
 from support.soak import IS_SOAK, TIMES
 
 FIRST_SEED = int(os.environ.get("STRANDLINE_FIRST_SEED", "0"))
@@ -41,9 +41,7 @@ class Schedule:
         self.written: set[Row] = set()
         self.deleted: set[Row] = set()
         self.reported: set[Row] = set()
-        # The rows of runs that succeeded without an overlap report. No later run may return them.
-        self.processed: set[Row] = set()
-        # The rows of runs that succeeded, with or without a report.
+        # The rows of runs that succeeded. No later run may return them.
         self.delivered: set[Row] = set()
 
     def scan(self, limit: int | None = None) -> sl.Scan:
@@ -52,24 +50,36 @@ class Schedule:
         return self.topic.scan(sl.committed(self.topic.name), columns=columns, batch_rows=batch_rows, limit=limit)
 
     def step(self, action: Callable[[], None]) -> None:
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
+        try:
             action()
-        for message in (str(warning.message) for warning in caught):
-            if lost := re.search(r"deleted records (\d+) to (\d+) of \S+-(\d+) ", message):
-                first, end, partition = map(int, lost.groups())
-                rows = {(partition, offset) for offset in range(first, end)}
-                assert rows <= self.deleted
-                assert rows.isdisjoint(self.processed)
-                self.reported |= rows
+        except OffsetOutOfRangeError:
+            assert self.deleted - self.delivered - self.reported
+            self.skip_deleted_rows()
+
+    def skip_deleted_rows(self) -> None:
+        """Follow the advice of each error, until the group can start a scan again."""
+        admin, group = self.cluster.admin(), self.topic.name
+        while True:
+            try:
+                self.scan()
+            except OffsetOutOfRangeError as error:
+                lost = re.search(
+                    r"start offset (\d+) is out of range for \S+-(\d+), which starts at offset (\d+)", str(error)
+                )
             else:
-                assert "nothing was committed" in message
+                return
+            assert lost
+            first, partition, end = map(int, lost.groups())
+            rows = {(partition, offset) for offset in range(first, end)}
+            assert rows <= self.deleted
+            assert rows.isdisjoint(self.delivered)
+            self.reported |= rows
+            admin.alter_offsets(group, {(self.topic.name, partition): end})
 
     def succeed(self, rows: list[Row]) -> None:
         assert len(set(rows)) == len(rows)
         assert self.delivered.isdisjoint(rows)
         self.delivered.update(rows)
-        self.processed.update(rows)
 
     def produce(self) -> None:
         partitions = self.topic.num_partitions
@@ -128,11 +138,11 @@ class Schedule:
         slow = self.scan()
         rows = rows_of(slow.to_batches())
         self.random.choice([self.finish, self.cap, self.leave_early, self.fail])()
-        with warnings.catch_warnings(record=True) as caught:
-            warnings.simplefilter("always")
+        try:
             slow.commit()
-        if any("another run" in str(warning.message) for warning in caught):
-            self.delivered.update(rows)
+        except IllegalGenerationError:
+            # Nothing was committed, so the next run receives the rows that the other run has left.
+            pass
         else:
             self.succeed(rows)
 
@@ -153,5 +163,6 @@ def test_every_row_is_delivered_or_reported(
         schedule.step(schedule.finish)
         for _ in range(STEPS):
             schedule.step(schedule.random.choice(changes + runs + faults))
-        schedule.step(schedule.finish)
+        schedule.skip_deleted_rows()
+        schedule.finish()
     assert schedule.delivered | schedule.reported == schedule.written

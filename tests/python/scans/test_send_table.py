@@ -113,7 +113,7 @@ def bounded(before_each: Callable[[], None]) -> Iterator[pa.RecordBatch]:
 def test_tables_from_all_libraries_produce_the_same_records(
     make: Callable[[], object], producer: sl.Producer, topic: sl.Topic
 ) -> None:
-    sent = producer.send_table(topic.name, make(), key="carrier")
+    sent = producer.send_table(topic.name, make(), key="carrier", keep=False)
     assert sent == SentTable(4, {0: SentPartition(4, 0, 3)}, [])
     rows = read(topic, key_format="text", value_format="text")
     assert [row["key"] for row in rows] == FLIGHTS["carrier"]
@@ -171,10 +171,10 @@ def test_key_and_value_can_be_objects_of_selected_columns(producer: sl.Producer,
     producer.send_table(topic.name, table, key=["b", "a"], value=["deep", "at"], timestamp="at")
     [row] = read(topic, key_format="text", value_format="text")
     assert row["key"] == '{"b":1,"a":"x"}'
-    assert row["value"] == '{"deep":{"list":[1,null],"word":"w"},"at":"2013-01-01T10:00:00Z"}'
+    assert row["value"] == '{"deep":{"list":[1,null],"word":"w"},"at":"2013-01-01T10:00:00+00:00"}'
     assert row["timestamp"] == moment
     found = topic.scan(value_format="json", columns=["at", "deep"]).to_pyarrow().to_pylist()
-    assert found == [{"at": "2013-01-01T10:00:00Z", "deep": {"list": [1, None], "word": "w"}}]
+    assert found == [{"at": "2013-01-01T10:00:00+00:00", "deep": {"list": [1, None], "word": "w"}}]
 
 
 def test_rows_go_to_the_given_partitions(producer: sl.Producer, new_topic: Callable[..., sl.Topic]) -> None:
@@ -397,7 +397,7 @@ def test_each_failed_row_is_reported_and_affects_no_other(
         (FLIGHTS, {"partition": 2**40}, "it must be from 0 to 2147483647"),
         (FLIGHTS, {"key": "carrier", "value": []}, "value is an empty list"),
         ({"a": [True]}, {"value": "a"}, 'cast it, or send it as JSON with value=["a"]'),
-        ({"a": ["x"]}, {"key": "a"}, "no column is left for the value"),
+        ({"a": ["x"]}, {"key": "a", "keep": False}, "no column is left for the value"),
     ],
 )
 def test_invalid_arguments_are_rejected_before_sending(

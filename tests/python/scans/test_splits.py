@@ -49,8 +49,13 @@ SCHEMA = pa.schema([("delay", pa.decimal128(10, 1)), ("carrier", pa.string())])
     [
         {},
         {"start": {0: 7, 2: 9}, "end": 250, "columns": {"at": "timestamp", "id": "key"}, "key_format": "text"},
-        {"value": "json", "columns": ["offset", "value"], "isolation_level": "read_committed", "partitions": [2, 1]},
-        {"value": "json", "schema": SCHEMA, "errors": "column", "binary": "small", "batch_rows": 10},
+        {
+            "value_format": "json",
+            "columns": ["offset", "value"],
+            "isolation_level": "read_committed",
+            "partitions": [2, 1],
+        },
+        {"value_format": "json", "schema": SCHEMA, "errors": "column", "binary": "small", "batch_rows": 10},
         {"limit": 11, "binary": "view", "errors": "null"},
     ],
 )

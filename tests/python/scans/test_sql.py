@@ -119,13 +119,6 @@ def test_non_json_record_is_explained_and_can_be_skipped(cluster: sl.Cluster) ->
     assert cluster.sql(query, value_format="json", errors="null").fetchall() == [(5,)]
     options = ["--value-format", "json", "--errors", "null", "--format", "csv", "-b", cluster.bootstrap_servers]
     assert command("sql", f"{query} WHERE amount > $least", "--param", "least=2", *options).split() == ["total", "3"]
-
-
-def test_missing_column_error_suggests_keeping_the_key(cluster: sl.Cluster) -> None:
-    with pytest.raises(duckdb.BinderException, match="keep=True"):
-        cluster.sql("SELECT customer FROM customers")
-    with pytest.raises(ValueError, match="keep=True"):
-        cluster.topic("customers").scan(value_format="json", columns=["customer"])
     with pytest.raises(duckdb.BinderException) as raised:
         cluster.sql("SELECT sum(country) FROM customers")
     assert "keep=True" not in str(raised.value)

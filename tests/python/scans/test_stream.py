@@ -244,15 +244,16 @@ def test_records_deleted_by_retention_are_reported(cluster: sl.Cluster, topic: s
             list(stream)
 
 
-def test_group_member_skips_to_first_available_record(
+def test_group_member_raises_until_it_is_moved_past_deleted_records(
     cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer, group: str
 ) -> None:
     send(producer, topic, *"abcd")
     cluster.admin().alter_offsets(group, {(topic.name, 0): 1})
     cluster.admin().delete_records({(topic.name, 0): 3})
-    with pytest.warns(UserWarning, match="deleted records 1 to 3"):
-        stream = follow(topic, group_id=group)
-    with stream:
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match="alter_offsets"):
+        follow(topic, group_id=group)
+    cluster.admin().alter_offsets(group, {(topic.name, 0): 3})
+    with follow(topic, group_id=group) as stream:
         assert values(next(stream)) == ["d"]
 
 
@@ -369,10 +370,9 @@ def test_stream_defers_type_inference_until_field_has_a_value(topic: sl.Topic, p
             assert stream.poll(60).to_pylist() == [{"a": value.get("a")}]
 
 
-def test_stream_warns_when_untyped_column_becomes_text(topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_untyped_column_takes_the_type_of_its_first_value(topic: sl.Topic, put: Callable[..., None]) -> None:
     with topic.stream(value_format="json", columns=["a", "b"], max_wait=0) as stream:
         put({"b": 1})
         stream.poll(60)
         put({"a": 2})
-        with pytest.warns(UserWarning, match="column a .* pass a schema"):
-            stream.poll(60)
+        assert stream.poll(60).to_pylist() == [{"a": 2, "b": None}]

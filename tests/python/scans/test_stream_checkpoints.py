@@ -28,10 +28,11 @@ def test_merge_ends_with_its_last_stream(twenty: sl.Topic, topic: sl.Topic) -> N
         assert sum(batch.num_rows for _, batch in sl.merge(empty, full)) == 20
 
 
-def test_stop_at_end_explains_the_default_start(twenty: sl.Topic, caplog: pytest.LogCaptureFixture) -> None:
-    with twenty.stream(stop_at_end=True) as stream:
+def test_stop_at_end_rejects_the_default_start(twenty: sl.Topic) -> None:
+    with pytest.raises(ValueError, match='pass start="earliest"'):
+        twenty.stream(stop_at_end=True)
+    with twenty.stream("latest", stop_at_end=True) as stream:
         assert list(stream) == []
-    assert 'pass start="earliest"' in caplog.text
 
 
 def test_stop_at_end_warns_that_a_committed_start_is_not_committed(
@@ -56,12 +57,12 @@ def test_a_group_stream_reports_deleted_records(cluster: sl.Cluster, twenty: sl.
         assert sum(batch.num_rows for batch in stream) == 20
 
     twenty.scan(sl.committed(twenty.name), limit=2).commit()
-    with twenty.stream(group_id=twenty.name, strict=True) as stream:
+    with twenty.stream(group_id=twenty.name) as stream:
         cluster.admin().delete_records({(twenty.name, 0): 4})
         with pytest.raises(OffsetOutOfRangeError, match="deleted records 1 to 4"):
             list(stream)
-    with pytest.warns(UserWarning, match="deleted records 1 to 4"):
-        twenty.stream(group_id=twenty.name).close()
+    with pytest.raises(OffsetOutOfRangeError, match="starts at offset 4"):
+        twenty.stream(group_id=twenty.name)
 
 
 def test_a_slow_batch_reports_its_lost_commit(

@@ -14,7 +14,7 @@ from strandline import errors
 from support.pipelines import CrashError, send, settle, written
 from support.waiting import until
 
-OPTIONS: dict[str, Any] = {"value": "json", "columns": ["ts"], "max_wait": 0}
+OPTIONS: dict[str, Any] = {"value_format": "json", "columns": ["ts"], "max_wait": 0}
 
 
 def take(stream: sl.Stream, count: int) -> list[int]:
@@ -117,7 +117,7 @@ def test_tombstones_and_nan_are_written_and_read(cluster: sl.Cluster) -> None:
         {"id": ["a", "b", "c", "d"], "x": [math.inf, 1.0, None, math.nan], "gone": [False, True, None, False]}
     )
     with cluster.producer() as producer:
-        assert not producer.send_table("marked", rows, key="id", tombstones="gone", allow_nan=True).failed
+        assert not producer.send_table("marked", rows, key="id", tombstones="gone", allow_nan=True, keep=False).failed
         with pytest.raises(ValueError, match="must contain booleans"):
             producer.send_table("marked", rows, tombstones="x")
     topic = cluster.topic("marked")

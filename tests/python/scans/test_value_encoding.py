@@ -117,7 +117,7 @@ def test_key_encoding_is_stable_for_send_and_send_table(
     topic: sl.Topic, producer: sl.Producer, cell: object, send_key: str, table_key: str, value_text: str
 ) -> None:
     producer.send(topic.name, {"v": cell}, key={"k": cell})
-    producer.send_table(topic.name, [{"k": cell, "v": cell}], key=["k"])
+    producer.send_table(topic.name, [{"k": cell, "v": cell}], key=["k"], keep=False)
     assert values(topic, "key") == [f'{{"k":{text}}}'.encode() for text in (send_key, table_key)]
     assert values(topic) == [f'{{"v":{value_text}}}'.encode()] * 2
 

@@ -82,13 +82,12 @@ def test_spreadsheet_day_number_warns_and_csv_headers_ignore_case(topic: Subject
 
 
 @pytest.mark.parametrize("command", [["produce"], ["load", "-", "--format", "jsonl"], ["load", "-", "--format", "csv"]])
-def test_timestamp_in_the_wrong_unit_is_written_with_a_warning(
-    topic: Subject, tmp_path: Path, command: list[str]
-) -> None:
+def test_timestamp_in_the_wrong_unit_is_rejected(topic: Subject, tmp_path: Path, command: list[str]) -> None:
     (tmp_path / "schema").write_text(json.dumps(record("R", at=logical("long", "timestamp-micros"))))
     line = [str(strandline_binary()), command[0], topic.topic, *command[1:], "-b", topic.cluster.bootstrap_servers]
     line += ["--schema", str(tmp_path / "schema"), "--schema-registry", topic.cluster.schema_registry_url]
     stdin = "at\n1767268800000\n" if "csv" in command else '{"at": 1767268800000}\n'
-    done = subprocess.run(line, input=stdin, capture_output=True, text=True, timeout=60, check=True)
+    done = subprocess.run(line, input=stdin, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 1
     assert "its numbers look like milliseconds" in done.stderr
-    assert topic.rows() == [{"at": dt.datetime(1970, 1, 21, 10, 54, 28, 800_000, dt.timezone.utc)}]
+    assert topic.cluster.create_topic(topic.topic, exist_ok=True).record_count == 0

@@ -191,7 +191,7 @@ def test_lossy_conversions_are_rejected(topic: Subject, kind: Any, given: Any) -
         topic.producer.send(topic.topic, {"a": given}, schema=record("R", a=kind))
 
 
-def test_epoch_millis_in_micros_field_are_written_with_a_warning(topic: Subject) -> None:
+def test_epoch_millis_in_micros_field_are_rejected(topic: Subject) -> None:
     schema = record("R", at=MICROS)
     topic.register(schema)
     rows = [{"at": 1_767_268_800_000}, {"at": 1_767_268_800_000_000}]
@@ -202,17 +202,17 @@ def test_epoch_millis_in_micros_field_are_written_with_a_warning(topic: Subject)
         async with topic.cluster.async_producer() as producer:
             await producer.send_table(topic.topic, table, **options)
 
-    warning = "field at is read as microseconds since 1970, but its numbers look like milliseconds"
+    problem = ": field at is read as microseconds since 1970, but its numbers look like milliseconds"
     for options in declarations:
         for table in tables:
-            with pytest.warns(UserWarning, match=warning):
+            with pytest.raises(sl.errors.InvalidRequestError, match=problem):
                 topic.producer.send_table(topic.topic, table, **options)
-            with pytest.warns(UserWarning, match=warning):
+            with pytest.raises(sl.errors.InvalidRequestError, match=problem):
                 asyncio.run(send_later(table, options))
-        with pytest.warns(UserWarning, match=warning):
+        with pytest.raises(ValueError, match=problem):
             topic.producer.send(topic.topic, rows[0], **options).result()
         topic.producer.send(topic.topic, rows[1], **options).result()
-    assert [value[5:] for value in values(topic)] == [avro(schema, row) for row in rows] * 10
+    assert [value[5:] for value in values(topic)] == [avro(schema, rows[1])] * 10
 
 
 class Size(enum.Enum):
@@ -443,15 +443,15 @@ def test_apply_converts_to_and_validates_the_declared_schema() -> None:
     assert rows.apply({"sales": pa.table({"amount": [5]})}, frame="pyarrow")["amount"].type == pa.float64()
 
 
-def test_epoch_millis_in_micros_output_column_warn(topic: Subject) -> None:
+def test_epoch_millis_in_micros_output_column_raise(topic: Subject) -> None:
     topic.send_json({"t": 1_767_268_800_000})
     output = f"{topic.topic}-out"
     schema = record("R", t=MICROS)
     pipeline = topic.cluster.pipeline(
         topic.topic, "SELECT t FROM rows", inputs={"rows": topic.topic}, output=output, output_schema=schema
     )
-    with pytest.warns(UserWarning, match="look like .*milliseconds"):
-        assert pipeline.run(until="latest").written == 1
+    with pytest.raises(sl.errors.PipelineError, match="look like milliseconds"):
+        pipeline.run(until="latest")
 
 
 def test_epoch_millis_in_micros_state_column_warn() -> None:

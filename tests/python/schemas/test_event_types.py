@@ -26,7 +26,7 @@ message Order {
 """
 ORDER = sl.ProtobufSchema(PROTO, message="Order")
 TEA = b"\x0a\x03tea"
-AMBIGUOUS = r"using shop\.Customer, the first message .* also declares shop\.Order: choose a message with"
+AMBIGUOUS = r"declares the messages shop\.Customer, shop\.Order: choose one with"
 FORMATS: list[Any] = ["avro", "protobuf", "json-schema"]
 
 
@@ -154,21 +154,22 @@ def test_an_unknown_message_is_reported_with_the_declared_ones() -> None:
         sl.Message("t", 0, 0, value=TEA).decode(schema=sl.ProtobufSchema(PROTO, "Odrer"))
 
 
-def test_an_ambiguous_default_message_triggers_a_warning(topic: Subject) -> None:
-    with pytest.warns(UserWarning, match=AMBIGUOUS):
-        topic.producer.send(topic.topic, {"name": "tea"}, value_format="plain-protobuf", schema=PROTO).result()
-    with pytest.warns(UserWarning, match=AMBIGUOUS):
-        assert topic.cluster.topic(topic.topic).to_polars(schema=PROTO)["name"].to_list() == ["tea"]
-    with pytest.warns(UserWarning, match=AMBIGUOUS):
-        assert topic.messages()[0].decode(schema=PROTO + "\n") == {"name": "tea"}
+def test_an_ambiguous_default_message_raises(topic: Subject) -> None:
+    with pytest.raises(ValueError, match=AMBIGUOUS):
+        topic.producer.send(topic.topic, {"name": "tea"}, value_format="plain-protobuf", schema=PROTO)
+    topic.producer.send(topic.topic, TEA).result()
+    with pytest.raises(ValueError, match=AMBIGUOUS):
+        topic.cluster.topic(topic.topic).to_polars(schema=PROTO)
+    with pytest.raises(ValueError, match=AMBIGUOUS):
+        topic.messages()[0].decode(schema=PROTO + "\n")
 
 
-def test_an_ambiguous_message_of_the_latest_schema_triggers_a_warning(topic: Subject) -> None:
+def test_an_ambiguous_message_of_the_latest_schema_raises(topic: Subject) -> None:
     key_order = {"key": {"item": "tea"}, "key_schema": ORDER}
     topic.producer.send(topic.topic, {"item": "tea"}, schema=ORDER, **key_order).result()
-    with pytest.warns(UserWarning, match=AMBIGUOUS + " schema="):
+    with pytest.raises(ValueError, match=AMBIGUOUS + " schema="):
         topic.producer.send(topic.topic, {"name": "Ada"}, value_format="protobuf").result()
-    with pytest.warns(UserWarning, match=AMBIGUOUS + " key_schema="):
+    with pytest.raises(ValueError, match=AMBIGUOUS + " key_schema="):
         topic.producer.send_table(topic.topic, [{"name": "Ada", "age": 36}], key=["name"], key_format="protobuf")
 
 
@@ -200,7 +201,7 @@ def test_a_first_message_that_contains_all_others_is_not_ambiguous(others: str) 
     assert sl.Message("t", 0, 0, value=TEA).decode(schema=source) == {"item": "tea", "part": None}
 
 
-def test_the_command_line_warns_unless_the_message_is_named(topic: Subject, tmp_path: Path) -> None:
+def test_the_command_line_fails_unless_the_message_is_named(topic: Subject, tmp_path: Path) -> None:
     topic.producer.send(topic.topic, TEA).result()
     (tmp_path / "shop.proto").write_text(PROTO)
     command = [
@@ -213,11 +214,11 @@ def test_the_command_line_warns_unless_the_message_is_named(topic: Subject, tmp_
         "shop.proto",
     ]
 
-    default = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+    default = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     named = subprocess.run([*command, "--message", "Order"], cwd=tmp_path, capture_output=True, text=True, check=True)
 
-    assert "also declares shop.Order: choose a message with --message NAME" in default.stderr
-    assert "also declares" not in named.stderr
+    assert default.returncode == 1
+    assert "shop.Order: choose one with --message NAME" in default.stderr
     assert "item" in named.stdout
 
 

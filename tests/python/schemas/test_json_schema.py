@@ -117,6 +117,47 @@ def test_an_invalid_row_is_not_sent(topic: Subject, schema: Any, valid: Any, inv
     assert [oracle.is_valid(json.loads(message.value[5:])) for message in topic.messages()] == [True]
 
 
+DRAFT_2020 = {"$schema": "https://json-schema.org/draft/2020-12/schema"}
+ITEM = {"$dynamicAnchor": "item", "type": "integer", "minimum": 0}
+
+
+@pytest.mark.parametrize(
+    ("x", "keywords", "values"),
+    [
+        ({"type": "string", "pattern": r"^(?!tmp)(\w)\1"}, {}, ["aab", "abb", "tmp", "ttt"]),
+        ({"type": "string", "maxLength": 1}, {}, ["\U0001f375", "e\u0301", ""]),
+        ({"type": "number", "multipleOf": 0.5, "exclusiveMaximum": 2}, {}, [1.5, 1.25, 2.0]),
+        ({"type": "array", "items": {"type": "number"}, "uniqueItems": True}, {}, [[1.0, 2.0], [1.0, 1.0]]),
+        (
+            {"type": "integer", "if": {"minimum": 10}, "then": {"multipleOf": 10}, "else": {"not": {"const": 3}}},
+            {},
+            [20, 21, 3, 4],
+        ),
+        (
+            {"type": "array", "items": {"type": "integer"}, "contains": {"const": 1}, "minContains": 2},
+            DRAFT_2020,
+            [[1, 1], [1, 2]],
+        ),
+        ({"type": "integer", "$dynamicRef": "#item"}, {**DRAFT_2020, "$defs": {"item": ITEM}}, [1, -1]),
+        (
+            {"type": "integer", "$ref": "#even"},
+            {**DRAFT_2020, "$defs": {"e": {"$anchor": "even", "multipleOf": 2}}},
+            [2, 3],
+        ),
+        ({"type": "string", "format": "email", "minLength": 2}, {}, ["not an address", "x"]),
+    ],
+)
+def test_validation_agrees_with_the_reference_implementation(
+    topic: Subject, x: Any, keywords: dict[str, Any], values: list[Any]
+) -> None:
+    schema = with_x(x, **keywords)
+    topic.register(schema, "JSON")
+    oracle = jsonschema.validators.validator_for(schema, jsonschema.Draft7Validator)(schema)
+    expected = [oracle.is_valid({"x": value}) for value in values]
+    assert set(expected) == {True, False}
+    assert [not send(topic, "json-schema", {"x": value}) for value in values] == expected
+
+
 def test_nested_one_of_is_validated_without_exponential_blowup(topic: Subject) -> None:
     choices = {f"d{n}": {"oneOf": [{"$ref": f"#/definitions/d{n + 1}"}] * 2} for n in range(40)}
     topic.register(with_x({"$ref": "#/definitions/d0"}, definitions={**choices, "d40": {}}), "JSON")

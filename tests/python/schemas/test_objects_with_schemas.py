@@ -229,7 +229,6 @@ def test_missing_value_markers_among_objects_are_written_as_null(topic: Subject,
         ([np.float32(9.99), 0.5], True, "avro", "9.989999771118164"),
         ([3, 0.5], True, "avro", "3"),
         ([3, 0.5], False, "avro", "3.0"),
-        ([3, math.inf], False, "json", "3.0"),
         ([1e-7, pd.NA], False, "json", "1e-07"),
         ([NOON, math.nan], False, "json", '"2025-01-01T12:00:00.500000"'),
         ([NOON, pd.NaT], False, "json", '"2025-01-01T12:00:00.500"'),
@@ -243,14 +242,14 @@ def test_mixed_type_keys_serialize_the_same_as_in_previous_release(
 ) -> None:
     rows = [{"k": cell, "n": 0} for cell in cells]
     data = pd.DataFrame(rows, dtype=object) if of_pandas else rows
-    topic.producer.send_table(topic.topic, data, key=["k"], value_format=form, partition=0)
+    topic.producer.send_table(topic.topic, data, key=["k"], keep=False, value_format=form, partition=0)
     assert topic.cluster.topic(topic.topic).to_polars()["key"][0].decode() == f'{{"k":{expected}}}'
 
 
 @pytest.mark.parametrize("key", [{"at": pd.Timestamp(1)}, [NOON, pd.Timestamp(1)], {"all": [pd.Timedelta(1)]}], ids=str)
 def test_a_nested_key_that_loses_nanoseconds_warns(topic: Subject, key: object) -> None:
     with pytest.warns(UserWarning, match="without its nanoseconds"):
-        topic.producer.send_table(topic.topic, [{"k": key, "n": 0}], key=["k"], value_format="avro")
+        topic.producer.send_table(topic.topic, [{"k": key, "n": 0}], key=["k"], keep=False, value_format="avro")
 
 
 def test_decimals_mixed_with_other_numbers_match_a_double_field(topic: Subject) -> None:
@@ -258,13 +257,13 @@ def test_decimals_mixed_with_other_numbers_match_a_double_field(topic: Subject) 
     assert [row["x"] for row in topic.rows()] == [0.5, 1, 2.5, 1.5, 2.5]
 
 
-def test_sending_a_scan_uses_only_its_sampled_columns(topic: Subject) -> None:
+def test_sending_a_scan_raises_at_an_unsampled_field_that_avro_cannot_name(topic: Subject) -> None:
     source = topic.cluster.create_topic(f"{topic.name}-source")
     for number in range(9_000):
         topic.producer.send(source, {"a": number} | ({"no name of Avro": 1} if number == 2_500 else {}))
     topic.producer.flush()
-    with pytest.warns(UserWarning, match="no name of Avro"):
-        assert len(sent(topic, "avro", source.scan(value_format="json", columns=["value"]))) == 9_000
+    with pytest.raises(ValueError, match="no name of Avro"):
+        sent(topic, "avro", source.scan(value_format="json", columns=["value"]))
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])
@@ -286,7 +285,7 @@ def test_decimal_uses_the_union_branch_that_keeps_all_its_digits(topic: Subject)
 
 
 @pytest.mark.parametrize(("unit", "own"), [("date", 0), ("timestamp-millis", 10**3), ("local-timestamp-micros", 10**6)])
-def test_timestamp_in_the_wrong_unit_is_written_with_a_warning(topic: Subject, unit: str, own: int) -> None:
+def test_timestamp_in_the_wrong_unit_is_rejected(topic: Subject, unit: str, own: int) -> None:
     kind = logical("long" if own else "int", unit)
     schema = record("Row", trip=["null", record("Trip", stops={"type": "array", "items": ["null", kind]})])
     topic.register(schema)
@@ -297,9 +296,8 @@ def test_timestamp_in_the_wrong_unit_is_written_with_a_warning(topic: Subject, u
             assert sent(topic, "avro", rows, pl.DataFrame(rows))[-4:] == [avro(schema, rows[0])] * 4
             continue
         for table in (rows, pl.DataFrame(rows)):
-            with topic.cluster.producer() as producer, pytest.warns(UserWarning, match="field stops is read as"):
-                assert producer.send_table(topic.topic, table, value_format="avro").failed == []
-            assert sent(topic, "avro")[-1] == avro(schema, rows[0])
+            with pytest.raises(sl.errors.InvalidRequestError, match=r"field trip\.stops is read as"):
+                topic.producer.send_table(topic.topic, table, value_format="avro")
 
 
 @pytest.mark.parametrize("form", ["json", "avro", "protobuf", "json-schema"])

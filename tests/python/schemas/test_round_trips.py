@@ -91,7 +91,7 @@ def test_tombstone_rows_need_no_value_columns(topic: Subject, form: Any) -> None
     tables: list[Any] = [rows, pa.Table.from_pylist(rows)]
     for table in tables:
         [(row, error)] = try_send_table(
-            topic.producer, topic.topic, table, key="id", tombstones="gone", value_format=form
+            topic.producer, topic.topic, table, key="id", keep=False, tombstones="gone", value_format=form
         ).failed
         assert (row, "no column is left for the value" in str(error)) == (1, True)
     assert [(message.key, message.value) for message in topic.messages()] == [(b"a", None)] * 2

@@ -123,12 +123,11 @@ def test_string_is_read_consistently_if_later_version_has_smaller_id(topic: Subj
     assert topic.rows() == [{"x": '"10115"'}] * 2
 
 
-def test_stream_warns_about_numbers_in_a_previously_null_property(topic: Subject) -> None:
+def test_stream_reads_numbers_in_a_previously_null_property(topic: Subject) -> None:
     send(topic, "json-schema", [{"x": None}])
     with follow(topic) as stream:
         send(topic, "json-schema", [{"x": 2.5}])
-        with pytest.warns(UserWarning, match="column x had no value"):
-            assert next(stream)["x"].to_pylist() == ["2.5"]
+        assert next(stream)["x"].to_pylist() == [2.5]
 
 
 @pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [0.5]), ({"a": None}, {"a": True})], ids=str)

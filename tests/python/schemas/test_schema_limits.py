@@ -170,7 +170,7 @@ def test_large_patterns_count_toward_the_complexity_limit(new: Callable[[], Subj
         response = subject.post({**schema, "properties": {f"p{n}": {} for n in range(count)}}, "JSON")
         assert ("too complex to compare" in response.get("message", "")) == (subject is topic)
     [(_, error)] = try_send_table(topic.producer, topic.topic, [{"x": 1}], value_format="json-schema").failed
-    assert "too complex to check" in str(error)
+    assert "the schema is invalid" in str(error)
 
 
 def test_schema_at_the_maximum_nesting_depth_is_accepted(topic: Subject) -> None:

@@ -91,8 +91,9 @@ def test_dataframe_is_sent_as_json_schema(cluster: sl.Cluster, registry: SchemaR
 
         first, second = send(frame, key="id")
         assert first == {
+            "id": 1,
             "price": 1.5,
-            "at": "2013-01-01T05:15:00Z",
+            "at": "2013-01-01T05:15:00+00:00",
             "day": "2013-01-01",
             "tags": ["a", None],
             "to": {"city": "x"},

@@ -314,9 +314,9 @@ def test_a_reader_includes_tiered_records(url: str, store: Path) -> None:
     assert topic.notes == []
     assert topic.size // 300_000 == 7
     # The first record of that hour was deleted.
-    with pytest.warns(UserWarning, match="deleted records 0 to 1"):
-        last_hour = topic.scan("1h")
-    for scan in (topic.scan(), last_hour, pickle.loads(pickle.dumps(topic.scan()))):
+    with pytest.raises(sl.errors.OffsetOutOfRangeError, match="deleted records 0 to 1"):
+        topic.scan("1h")
+    for scan in (topic.scan(), pickle.loads(pickle.dumps(topic.scan()))):
         assert scan.to_pyarrow()["value"].to_pylist() == records
     for command in (["scan", "orders"], ["find", "record 2."]):
         done = subprocess.run([strandline_binary(), *command, "--data-dir", url], capture_output=True, check=True)

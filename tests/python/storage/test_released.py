@@ -59,6 +59,11 @@ def data_dirs() -> Iterator[object]:
         yield pytest.param("three", 3, version, marks=() if version in ("format-1", LAST_RELEASE) else pytest.mark.long)
 
 
+def in_one_zone(value: Any) -> Any:
+    """Return a time with the suffix `Z` that released versions wrote, and any other value unchanged."""
+    return value.replace("+00:00", "Z") if isinstance(value, str) else value
+
+
 @pytest.mark.parametrize(("name", "brokers", "version"), list(data_dirs()))
 def test_data_dirs_of_released_versions_are_read_completely(
     version: str, name: str, brokers: int, tmp_path: Path
@@ -101,7 +106,7 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
         status, expected = sums.run(until="latest"), EXPECTED[version]["later"]
         assert (status.read, status.rejected) == (50, 0)
         written = cluster.topic("sums").to_pyarrow(value_format="json", columns=["window_start", "user", "total"])
-        assert sorted([*row.values()] for row in written.to_pylist()) == expected["sums"]
+        assert sorted([in_one_zone(value) for value in row.values()] for row in written.to_pylist()) == expected["sums"]
         amounts = cluster.topic("orders").to_pyarrow(value_format="json")["amount"]
         assert amounts.to_pylist() == expected["table"]
 
@@ -126,7 +131,7 @@ def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path
 
     def texts(cluster: sl.Cluster, topic: str, columns: list[str]) -> list[list[str]]:
         rows = cluster.topic(topic).to_pyarrow(value_format="json", columns=columns).to_pylist()
-        return sorted([str(value) for value in row.values()] for row in rows)
+        return sorted([str(in_one_zone(value)) for value in row.values()] for row in rows)
 
     with sl.Cluster(tmp_path / "source", **NO_EXPIRY) as source, sl.Cluster(tmp_path / "copy", **NO_EXPIRY) as copy:
         with source.producer() as producer:

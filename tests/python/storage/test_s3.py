@@ -1,5 +1,6 @@
 """Credentials and outages, with fake credentials, a temporary home directory and an S3 mock on loopback."""
 
+import hashlib
 import json
 import os
 import sys
@@ -102,6 +103,30 @@ def test_a_running_export_picks_up_renewed_credentials(s3: MemoryS3, format: str
             until("the second row is exported", lambda: export.status().written == 2)
     assert s3.signers[0][0] == "first"
     assert s3.signers[-1][0] == "second"
+
+
+def test_a_profile_assumes_a_role_with_the_key_of_its_source_profile(s3: MemoryS3) -> None:
+    write_profile("ada", "personal")
+    role = "role_arn = arn:aws:iam::123456789012:role/writer\nsource_profile = personal"
+    (Path.home() / ".aws/config").write_text(f"[default]\n{role}\n")
+    with sl.Cluster(URL) as cluster:
+        assert cluster.producer().send("orders", "tea").result().offset == 0
+    assert set(s3.signers) == {("writer-for-ada", "us-east-1")}
+
+
+def test_an_sso_profile_uses_the_token_of_the_last_login(s3: MemoryS3) -> None:
+    profile = "[default]\nsso_session = shop\nsso_account_id = 123456789012\nsso_role_name = reader\n"
+    session = f"[sso-session shop]\nsso_region = eu-north-1\nsso_start_url = {s3.url}/start\n"
+    (Path.home() / ".aws/config").write_text(profile + session)
+    with pytest.raises(KafkaStorageError, match="aws sso login"):
+        sl.Cluster(URL)
+
+    # `aws sso login` names the file after the session.
+    cache = Path.home() / ".aws/sso/cache" / f"{hashlib.sha1(b'shop').hexdigest()}.json"
+    cache.parent.mkdir(parents=True)
+    cache.write_text(json.dumps({"accessToken": "login", "expiresAt": "2099-01-01T00:00:00Z"}))
+    sl.Cluster(URL).close()
+    assert set(s3.signers) == {("reader-for-login", "us-east-1")}
 
 
 def test_a_delta_export_uses_a_credential_process(s3: MemoryS3) -> None:

@@ -152,9 +152,9 @@ def test_an_address_in_use_is_a_usage_error(pytester: pytest.Pytester, cluster: 
     assert (ran.ret, "cannot start a broker at" in ran.stderr.str()) == (pytest.ExitCode.USAGE_ERROR, True)
 
 
-def test_strandline_fixture_aliases_ignore_overridden_kafka_fixtures(pytester: pytest.Pytester) -> None:
+def test_strandline_cluster_ignores_an_overridden_kafka_cluster(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(
-        test_own="""
+        """
         import pytest
 
         @pytest.fixture(params=["a container"])
@@ -162,17 +162,11 @@ def test_strandline_fixture_aliases_ignore_overridden_kafka_fixtures(pytester: p
             return request.param
 
         @pytest.mark.kafka(brokers=3)
-        def test_own(kafka_cluster, strandline_cluster, strandline_producer, strandline_topic, strandline_consumer):
+        def test_own(kafka_cluster, strandline_cluster):
             assert (kafka_cluster, len(strandline_cluster.brokers)) == ("a container", 3)
-            strandline_producer.send(strandline_topic, "tea").result()
-            assert [message.value for message in strandline_consumer] == [b"tea"]
-        """,
-        test_both="""
-        def test_both(kafka_topic, strandline_topic, kafka_bootstrap, strandline_bootstrap):
-            assert (kafka_topic, kafka_bootstrap) == (strandline_topic, strandline_bootstrap)
-        """,
+        """
     )
-    pytester.runpytest_subprocess().assert_outcomes(passed=2)
+    pytester.runpytest_subprocess().assert_outcomes(passed=1)
 
 
 def test_the_plugin_works_with_pytest_6(tmp_path: Path) -> None:

@@ -164,8 +164,8 @@ def test_options_are_read_from_pyproject(pytester: pytest.Pytester) -> None:
             assert configs["log.retention.ms"].value == "60000"
             assert kafka_topic.topic.num_partitions == 3
             assert kafka_topic.topic.configs()["cleanup.policy"].value == "compact"
-            other = kafka_topic_factory(partitions=1, config={"cleanup.policy": "delete"}).topic
-            assert (other.partitions, other.configs()["cleanup.policy"].value) == (1, "delete")
+            other = kafka_topic_factory(num_partitions=1, config={"cleanup.policy": "delete"}).topic
+            assert (other.num_partitions, other.configs()["cleanup.policy"].value) == (1, "delete")
         """
     )
     pytester.runpytest_subprocess().assert_outcomes(passed=1)
@@ -200,7 +200,7 @@ def test_marker_configures_the_cluster_and_topic(pytester: pytest.Pytester) -> N
 
         SEEN = []
 
-        @pytest.mark.kafka(config={"num.partitions": 7}, topic_config={"retention.ms": 5000}, partitions=2)
+        @pytest.mark.kafka(config={"num.partitions": 7}, topic_config={"retention.ms": 5000}, num_partitions=2)
         class TestMarked:
             def test_class(self, kafka_topic, kafka_cluster, kafka_bootstrap):
                 assert of(kafka_cluster) == "7"
@@ -209,7 +209,7 @@ def test_marker_configures_the_cluster_and_topic(pytester: pytest.Pytester) -> N
                 assert kafka_topic.topic.configs()["retention.ms"].value == "5000"
                 SEEN.append(kafka_bootstrap)
 
-            @pytest.mark.kafka(partitions=4)
+            @pytest.mark.kafka(num_partitions=4)
             def test_nearest_wins(self, kafka_topic, kafka_bootstrap):
                 assert kafka_topic.topic.num_partitions == 4
                 SEEN.append(kafka_bootstrap)
@@ -337,7 +337,7 @@ def test_the_report_of_a_failed_test_shows_its_topics(pytester: pytest.Pytester)
         def test_passes(kafka_producer, kafka_topic):
             kafka_producer.send(kafka_topic, "of another test").result()
 
-        @pytest.mark.kafka(partitions=2)
+        @pytest.mark.kafka(num_partitions=2)
         def test_fails(kafka_cluster, kafka_producer, kafka_topic):
             for number in range(30):
                 kafka_producer.send(kafka_topic, f"value {number}", key=f"k{number}", partition=1)

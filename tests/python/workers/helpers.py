@@ -5,7 +5,7 @@ from typing import Any
 
 import strandline as sl
 
-KINDS = ["process", "async process", "run", "async run"]
+KINDS = ["process", "async process", "queue", "async queue"]
 # Only a hanging test should reach this timeout.
 WAIT = 60
 
@@ -25,14 +25,13 @@ def reader(cluster: sl.Cluster, topic: sl.Topic, prefix: str = "", **configs: An
 
 def work(cluster: sl.Cluster, topic: sl.Topic, kind: str, handler: Any, count: int, **options: Any) -> Any:
     """Process `count` messages in a group named after the topic, in batches if `max_records` is given."""
-    prefix, method = "async_" * kind.startswith("async"), kind.split()[-1]
-    if method == "run":
+    prefix = "async_" * kind.startswith("async")
+    if kind.endswith("queue"):
         client = getattr(cluster, f"{prefix}queue")(topic.name, group_id=topic.name, idle_timeout=WAIT)
         options["progress"] = lambda done, failed: done + failed == count and client.stop()
     else:
         client = reader(cluster, topic, prefix)
-    if "max_records" in options:
-        method = "process_batches"
+    method = "process_batches" if "max_records" in options else "process"
 
     async def main() -> Any:
         async with client:

@@ -15,7 +15,7 @@ from support.waiting import until
 from .helpers import KINDS, WAIT, fill, letters, reader, work
 
 CONSUMERS = ["process", "async process"]
-QUEUES = ["run", "async run"]
+QUEUES = ["queue", "async queue"]
 NewTopic = Callable[..., sl.Topic]
 
 
@@ -175,7 +175,7 @@ def test_transaction_commits_the_whole_batch(cluster: sl.Cluster, new_topic: New
     assert committed == [[3, 3]]
 
 
-@pytest.mark.parametrize("kind", ["process", "run"])
+@pytest.mark.parametrize("kind", ["process", "queue"])
 def test_invalid_batch_options_are_rejected(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     async def awaited(_batch: object) -> None:
         pass

@@ -16,7 +16,7 @@ from .helpers import KINDS, WAIT, fail, fill, letters, queue_of, work
 
 def give_up(cluster: sl.Cluster, topic: sl.Topic, count: int) -> str:
     dead = f"{topic.name}.dead"
-    assert work(cluster, topic, "run", fail, count, retries=0, dead_letter=dead) == (0, count)
+    assert work(cluster, topic, "queue", fail, count, retries=0, dead_letter=dead) == (0, count)
     return dead
 
 
@@ -29,7 +29,7 @@ def values(cluster: sl.Cluster, topic: sl.Topic) -> list[bytes | None]:
     return [message.value for message in letters(cluster, topic.name)]
 
 
-@pytest.mark.parametrize("kind", ["run", "async run"])
+@pytest.mark.parametrize("kind", ["queue", "async queue"])
 def test_rejected_and_repeatedly_released_jobs_are_dead_lettered(
     cluster: sl.Cluster, topic: sl.Topic, kind: str
 ) -> None:
@@ -77,7 +77,8 @@ def handle(job):
         threading.Event().wait()
     os.write(1, b"%d\\n" % job.offset)
 queue = sl.connect(sys.argv[1]).queue(sys.argv[2], group_id=sys.argv[2])
-queue.process(handle, workers=4, dead_letter=sys.argv[2] + ".dead", progress=lambda done, failed: failed and queue.stop())
+stop = lambda done, failed: failed and queue.stop()
+queue.process(handle, workers=4, dead_letter=sys.argv[2] + ".dead", progress=stop)
 """
 
 
@@ -95,7 +96,7 @@ def test_job_that_crashes_its_worker_does_not_dead_letter_other_jobs(cluster: sl
             lambda: not cluster.group(topic.name).jobs()[sl.TopicPartition(topic.name, 0)].locked,
         )
     assert codes == [9, 9, 9, 9, 0]
-    work(cluster, topic, "run", lambda job: done.append(job.offset), 5 - len(done))
+    work(cluster, topic, "queue", lambda job: done.append(job.offset), 5 - len(done))
     assert sorted(done) == [0, 2, 3, 4, 5]
     [letter] = letters(cluster, f"{topic.name}.dead")
     assert (letter.value, dict(letter.headers)["__dlq.errors.delivery.count"]) == (b"1", b"5")

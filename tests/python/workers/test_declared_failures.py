@@ -101,7 +101,7 @@ def test_paused_worker_is_visible_and_stops_without_losing_its_messages(
 
     assert processing.result() == (0, 0)
     assert worker.metrics()["handler-paused-seconds"] == 0
-    assert work(cluster, topic, "run" if kind == "queue" else "process", print, 3) == (3, 0)
+    assert work(cluster, topic, "queue" if kind == "queue" else "process", print, 3) == (3, 0)
 
 
 @BATCHING
@@ -268,7 +268,7 @@ def test_backoff_above_its_maximum_is_reported(
     assert warnings(caplog, "backoff is 3600 s, but retries are at most 60 s apart")
 
 
-@pytest.mark.parametrize("kind", ["process", "async run"])
+@pytest.mark.parametrize("kind", ["process", "async queue"])
 def test_invalid_exception_classes_are_rejected(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     with pytest.raises(TypeError, match=r"pause_on is .*: it must be an exception class or a tuple"):
         work(cluster, topic, kind, print, 1, pause_on=[OSError])

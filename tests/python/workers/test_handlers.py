@@ -28,7 +28,7 @@ class Awaited:
         pass
 
 
-@pytest.mark.parametrize("kind", ["process", "run"])
+@pytest.mark.parametrize("kind", ["process", "queue"])
 def test_threaded_workers_reject_handlers_whose_body_would_not_run(
     cluster: sl.Cluster, topic: sl.Topic, kind: str
 ) -> None:
@@ -42,7 +42,7 @@ def test_threaded_workers_reject_handlers_whose_body_would_not_run(
     assert [getattr(message, "deliveries", 1) for message in seen] == [1, 1, 1]
 
 
-@pytest.mark.parametrize("kind", ["async process", "async run"])
+@pytest.mark.parametrize("kind", ["async process", "async queue"])
 def test_async_workers_call_a_sync_handler_once_per_message(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 3)
     seen: list[int] = []
@@ -62,7 +62,7 @@ def test_future_that_resolves_to_a_coroutine_is_rejected(cluster: sl.Cluster, to
     async def work(_: sl.QueueMessage) -> None: ...
 
     with ThreadPoolExecutor() as pool, pytest.raises(TypeError, match="threads cannot await"):
-        queue_of(cluster, topic, 1).run(lambda job: pool.submit(work, job))
+        queue_of(cluster, topic, 1).process(lambda job: pool.submit(work, job))
 
 
 def test_future_returned_by_an_async_handler_is_awaited(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -96,10 +96,10 @@ def test_handler_returning_unstarted_awaitable_or_generator_is_rejected(cluster:
         return (step for step in "abc")
 
     async def main() -> None:
-        await queue_of(cluster, topic, 0, "async_").run(wrapped)
+        await queue_of(cluster, topic, 0, "async_").process(wrapped)
 
     with pytest.raises(TypeError, match="threads cannot await"):
-        queue_of(cluster, topic, 1).run(lambda _: Query())
+        queue_of(cluster, topic, 1).process(lambda _: Query())
     with pytest.raises(TypeError, match="its body would never run"):
         asyncio.run(main())
 
@@ -131,7 +131,7 @@ def test_backoff_is_capped_at_its_maximum() -> None:
     assert [rules.retry_delay(failures) for failures in (1, 2, 3, 2000)] == [1, 2, 4, MAX_BACKOFF]
 
 
-@pytest.mark.parametrize("kind", ["run", "async run"])
+@pytest.mark.parametrize("kind", ["queue", "async queue"])
 def test_redelivered_job_runs_in_isolation_through_all_its_retries(
     cluster: sl.Cluster, topic: sl.Topic, kind: str
 ) -> None:

@@ -213,7 +213,7 @@ def test_stop_lets_in_flight_jobs_finish(cluster: sl.Cluster, jobs: sl.Topic) ->
 
 def test_queue_rejects_invalid_options(cluster: sl.Cluster, jobs: sl.Topic) -> None:
     with pytest.raises(ValueError, match="workers is 0: it must be at least 1"):
-        cluster.queue(jobs.name, group_id="options").run(print, workers=0)
+        cluster.queue(jobs.name, group_id="options").process(print, workers=0)
     with pytest.raises(ValueError, match="needs a topic and a group_id"):
         cluster.queue(group_id="options")
     with pytest.raises(sl.KafkaError, match=r"share\.auto\.offset\.reset"):
@@ -241,7 +241,7 @@ def handle(job):
         threading.Event().wait(0.01)
     print("ended", flush=True)
 with sl.connect(sys.argv[1]) as client:
-    print(client.queue(sys.argv[2], group_id="interrupted").run(handle), flush=True)
+    print(client.queue(sys.argv[2], group_id="interrupted").process(handle), flush=True)
 """
 
 
@@ -318,7 +318,7 @@ def test_a_cancelled_run_releases_its_jobs(run: Run, cluster: sl.Cluster, jobs: 
             began.set()
             await asyncio.Event().wait()
 
-        working = asyncio.create_task(cluster.async_queue(jobs.name, group_id=group).run(handle, workers=3))
+        working = asyncio.create_task(cluster.async_queue(jobs.name, group_id=group).process(handle, workers=3))
         await began.wait()
         working.cancel()
         with pytest.raises(asyncio.CancelledError):

@@ -71,8 +71,10 @@ def test_groups_describe_command_reports_job_counts(busy: sl.Cluster) -> None:
 def test_doctor_reports_pending_and_discarded_jobs(busy: sl.Cluster) -> None:
     busy.create_topic("letters")
     found = {finding.code: finding.text for finding in busy.doctor(topic="emails", group_id="senders").findings}
-    assert found["group-lag"] == "Share group senders has 1 member and 7 jobs pending in emails: 6 waiting, 1 locked."
-    assert "has discarded 1 job" in found["jobs-given-up"]
+    assert (
+        found["group-lag"] == "Share group senders has 1 member and 7 messages pending in emails: 6 waiting, 1 locked."
+    )
+    assert "has discarded 1 message" in found["jobs-given-up"]
     assert "has never read topic letters" in repr(busy.doctor(topic="letters", group_id="senders"))
 
 
@@ -114,7 +116,7 @@ def test_share_group_can_be_reset_and_deleted(cluster: sl.Cluster, topic: sl.Top
             return job.offset
 
     assert first() == 0
-    assert "has no members and 4 jobs pending" in repr(cluster.doctor(group_id=name))
+    assert "has no members and 4 messages pending" in repr(cluster.doctor(group_id=name))
     row = json.loads(groups(cluster, "reset", name, "--topic", name, "--to", "3", "--execute", "--json"))
     assert (row["current_offset"], row["new_offset"], first()) == (1, 3, 3)
     cluster.admin().alter_offsets(name, {(name, 0): 2})

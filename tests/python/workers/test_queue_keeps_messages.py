@@ -24,7 +24,7 @@ def limit_deliveries(cluster: sl.Cluster, topic: sl.Topic) -> None:
     cluster.admin().alter_configs(group_id=topic.name, set={"share.delivery.count.limit": "2"})
 
 
-@pytest.mark.parametrize("kind", ["run", "async run"])
+@pytest.mark.parametrize("kind", ["queue", "async queue"])
 def test_process_without_dead_letters_raises_and_keeps_the_message(
     cluster: sl.Cluster, topic: sl.Topic, kind: str
 ) -> None:
@@ -37,7 +37,7 @@ def test_process_without_dead_letters_raises_and_keeps_the_message(
 
 def test_reject_on_discards_a_message(cluster: sl.Cluster, topic: sl.Topic) -> None:
     fill(cluster, topic, 1)
-    assert work(cluster, topic, "run", fail, 1, reject_on=LookupError) == (0, 1)
+    assert work(cluster, topic, "queue", fail, 1, reject_on=LookupError) == (0, 1)
     assert given_up(cluster, topic) == [1]
 
 
@@ -54,7 +54,7 @@ def test_released_message_backs_off_and_outlives_the_delivery_limit(cluster: sl.
         message.release()
 
     assert queue.counts.released == 3
-    assert work(cluster, topic, "run", print, 1) == (1, 0)
+    assert work(cluster, topic, "queue", print, 1) == (1, 0)
 
 
 def test_message_that_crashes_workers_is_named_and_kept(cluster: sl.Cluster, topic: sl.Topic) -> None:
@@ -65,11 +65,11 @@ def test_message_that_crashes_workers_is_named_and_kept(cluster: sl.Cluster, top
 
     named = f"{topic.name}-0 at offset 0.*dead_letter="
     with pytest.raises(sl.errors.InvalidRecordStateError, match=named):
-        work(cluster, topic, "run", print, 1)
+        work(cluster, topic, "queue", print, 1)
     with pytest.raises(sl.errors.InvalidRecordStateError, match=named), queue_of(cluster, topic, 0) as queue:
         queue.next(WAIT)
     assert given_up(cluster, topic) == [0]
 
     letters = cluster.create_topic(f"{topic.name}.dead")
-    assert work(cluster, topic, "run", print, 1, dead_letter=letters) == (0, 1)
+    assert work(cluster, topic, "queue", print, 1, dead_letter=letters) == (0, 1)
     assert letters.record_count == 1

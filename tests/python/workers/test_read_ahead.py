@@ -96,10 +96,10 @@ def test_read_ahead_that_is_full_of_blocked_messages_is_logged(
     assert processing.result() == (0, 0)
 
 
-@pytest.mark.parametrize("kind", ["process", "run"])
+@pytest.mark.parametrize("kind", ["process", "queue"])
 def test_good_messages_pass_ten_that_await_their_retries(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 10)
-    worker = cluster.queue(topic, group_id=topic.name) if kind == "run" else reader(cluster, topic, stop_at_end=False)
+    worker = cluster.queue(topic, group_id=topic.name) if kind == "queue" else reader(cluster, topic, stop_at_end=False)
     done = []
 
     def handle(message: sl.Message) -> None:

@@ -89,11 +89,11 @@ elif kind == "process in a thread":
 elif kind == "async process":
     asyncio.run(client.async_consumer(topic, **options).process(later))
 else:
-    asyncio.run(client.async_queue(topic, **options).run(later))
+    asyncio.run(client.async_queue(topic, **options).process(later))
 """
 
 
-@pytest.mark.parametrize("kind", ["process", "process in a thread", "async process", "async run"])
+@pytest.mark.parametrize("kind", ["process", "process in a thread", "async process", "async queue"])
 def test_sigterm_commits_completed_messages(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 3)
     command = [sys.executable, "-c", SIGNALLED, cluster.bootstrap_servers, topic.name, kind]
@@ -106,7 +106,7 @@ def test_sigterm_commits_completed_messages(cluster: sl.Cluster, topic: sl.Topic
     assert cluster.group(topic.name).lag()[sl.TopicPartition(topic.name, 0)].committed == 1 + len(rest.split())
 
 
-@pytest.mark.parametrize("kind", ["process", "async process", "async run"])
+@pytest.mark.parametrize("kind", ["process", "async process", "async queue"])
 def test_sigterm_deadline_is_enforced_when_the_broker_is_unresponsive(kind: str) -> None:
     shortened = "from strandline._workers import control; control.DEADLINE, control.GRACE = 0.4, 0.2"
     with sl.Cluster() as cluster:
@@ -122,8 +122,8 @@ def test_sigterm_deadline_is_enforced_when_the_broker_is_unresponsive(kind: str)
         assert process.returncode in (-signal.SIGTERM, 128 + signal.SIGTERM)
 
 
-@pytest.mark.parametrize("method", ["run", "process"])
-def test_closing_the_client_lets_running_handlers_finish(cluster: sl.Cluster, topic: sl.Topic, method: str) -> None:
+@pytest.mark.parametrize("kind", ["queue", "process"])
+def test_closing_the_client_lets_running_handlers_finish(cluster: sl.Cluster, topic: sl.Topic, kind: str) -> None:
     fill(cluster, topic, 3)
     client: Any = sl.connect(cluster.bootstrap_servers)
     closing = threading.Thread(target=client.close)
@@ -133,11 +133,11 @@ def test_closing_the_client_lets_running_handlers_finish(cluster: sl.Cluster, to
         control: Any = CURRENT.get()
         until("the loop stops", lambda: control.is_stopping)
 
-    worker = client.queue(topic.name, group_id=topic.name) if method == "run" else reader(client, topic)
-    assert getattr(worker, method)(handle) == (1, 0)
+    worker = client.queue(topic.name, group_id=topic.name) if kind == "queue" else reader(client, topic)
+    assert worker.process(handle) == (1, 0)
     closing.join()
     assert [lag.committed for lag in cluster.group(topic.name).lag().values()] == [1]
-    if method == "run":
+    if kind == "queue":
         with cluster.queue(topic.name, group_id=topic.name) as queue:
             job = next(iter(queue))
             assert (job.offset, job.deliveries) == (1, 1)
@@ -153,7 +153,7 @@ def handle(job):
     while not CURRENT.get().is_stopping:
         threading.Event().wait(0.01)
 with client.producer(linger_ms=60_000) as producer:
-    client.queue(sys.argv[2], group_id=sys.argv[2]).run(handle)
+    client.queue(sys.argv[2], group_id=sys.argv[2]).process(handle)
 """
 
 

@@ -29,9 +29,9 @@ from .helpers import letters
 
 PACKAGE = str(Path(sl.__file__).parent)
 FILES = {str(file) for file in Path(PACKAGE, "_workers").glob("*.py") if file.stem not in ("__init__", "loops")}
-KINDS = ["process", "async process", "run", "async run"]
+KINDS = ["process", "async process", "queue", "async queue"]
 # The same four with `process_batches`.
-BATCH_KINDS = [kind.replace("process", "batch process").replace("run", "batch run") for kind in KINDS]
+BATCH_KINDS = [kind.replace("process", "batch process").replace("queue", "batch queue") for kind in KINDS]
 DECLARED_FAILURES = ["outage", "stop during an outage", "rejection", "fencing"]
 KEYS = 3
 MAX_RECORDS = 4
@@ -99,7 +99,7 @@ class Workload:
 
     def work(self, how: str = "end", after: int = 0, workers: int = 2) -> None:
         """Run until all messages are done, or trigger the stop `how` after `after` handler calls."""
-        if self.kind.endswith("run") and len(set(self.done)) == self.count:
+        if self.kind.endswith("queue") and len(set(self.done)) == self.count:
             return
         tries, closers = itertools.count(), []
         failing: set[int] = set()
@@ -109,7 +109,7 @@ class Workload:
             options.update(backoff=60)
         if how in DECLARED_FAILURES:
             options.update(retries=0, pause_on=OutageError, reject_on=BadMessageError, dead_letter=self.dead_letter)
-        method = self.kind.split()[-1]
+        method = "process"
         if "batch" in self.kind:
             method = "process_batches"
             options.update(max_records=MAX_RECORDS, max_wait=0.001)
@@ -147,7 +147,7 @@ class Workload:
 
         def end(messages: list[sl.Message]) -> None:
             self.done.extend([message.offset for message in messages])
-            if self.kind.endswith("run") and len(set(self.done)) == self.count:
+            if self.kind.endswith("queue") and len(set(self.done)) == self.count:
                 client.stop()
 
         def handle(received: object) -> None:
@@ -200,7 +200,7 @@ class Workload:
 
     def client(self) -> Any:
         prefix = "async_" if self.kind.startswith("async") else ""
-        if self.kind.endswith("run"):
+        if self.kind.endswith("queue"):
             # Only a run that has lost a job reaches this timeout.
             return getattr(self.cluster, f"{prefix}queue")(self.topic, group_id=self.group, idle_timeout=60)
         options = {"group_id": self.group, "auto_offset_reset": "earliest", "stop_at_end": True}
@@ -211,7 +211,7 @@ class Workload:
         done = set(self.done)
         for lag in self.cluster.group(self.group).lag().values():
             assert done >= set(range(lag.committed)), "a message is committed that is not done"
-            if self.kind.endswith("run"):
+            if self.kind.endswith("queue"):
                 assert self.count - lag.records <= len(done), "a job is accepted that is not done"
         assert len(self.done) - len(done) <= self.repeats, f"done again: {Counter(self.done).most_common(3)}"
         assert self.most_deliveries == 1, "an orderly stop has used up a delivery"
@@ -313,7 +313,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
 @pytest.mark.parametrize(
-    "kind", sample(KINDS + BATCH_KINDS, in_ci=["async process", "run", "batch process", "async batch run"])
+    "kind", sample(KINDS + BATCH_KINDS, in_ci=["async process", "queue", "batch process", "async batch queue"])
 )
 def test_invariants_hold_after_random_stops(cluster: sl.Cluster, kind: str) -> None:
     explore(cluster, kind, 8 * TIMES if IS_SOAK else 4)
@@ -332,7 +332,7 @@ def test_invariants_hold_after_each_declared_failure(cluster: sl.Cluster, kind: 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000 if IS_SOAK else 300)
-@pytest.mark.parametrize("kind", sample(KINDS + BATCH_KINDS, in_ci=["process", "async run", "async batch process"]))
+@pytest.mark.parametrize("kind", sample(KINDS + BATCH_KINDS, in_ci=["process", "async queue", "async batch process"]))
 def test_invariants_hold_after_an_interrupt_at_each_line(cluster: sl.Cluster, kind: str) -> None:
     # With asyncio, the entire worker loop (about 500 lines) runs in the calling thread.
     step = 1 if IS_SOAK else 11 if kind.startswith("async") else 5
@@ -377,4 +377,4 @@ def test_model_detects_a_stop_that_increases_delivery_counts(
 
     monkeypatch.setattr(jobs.QueueRunner, "detach", releases)
     with pytest.raises(AssertionError, match="an orderly stop has used up a delivery"):
-        explore(cluster, "run", 100, shrinks=False)
+        explore(cluster, "queue", 100, shrinks=False)

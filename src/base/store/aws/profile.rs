@@ -128,7 +128,10 @@ impl AwsProfile {
             .build();
 
         let loading = async { tokio::time::timeout(TIMEOUT, provider.provide_credentials()).await };
-        let failure = |reason: String| format!("cannot get the credentials of AWS profile {:?}: {reason}", self.name);
+        let name = &self.name;
+        let uses_sso = self.get("sso_session").or(self.get("sso_start_url")).is_some();
+        let advice = if uses_sso { format!("; run `aws sso login --profile {name}`") } else { String::new() };
+        let failure = |reason: String| format!("cannot get the credentials of AWS profile {name:?}: {reason}{advice}");
         let loaded = tokio::runtime::Handle::current().block_on(loading);
         let loaded = loaded.map_err(|_| failure(format!("no result within {} s", TIMEOUT.as_secs())))?;
         let credentials = loaded.map_err(|error| failure(describe(&error)))?;

@@ -93,10 +93,10 @@ pub(crate) fn resolve_scan<'py>(
     let request = decoding.into_request(py, origin, &given)?;
 
     // If `start` is another scan, reuse its offsets instead of resolving new ones.
-    let Resumed { scan, past_end_warnings, min_positions } = match &bounds.base {
+    let Resumed { scan, past_end, min_positions } = match &bounds.base {
         Some(base) => Resumed {
             scan: base.read_with(options).map_err(errors::scan)?,
-            past_end_warnings: Vec::new(),
+            past_end: None,
             min_positions: BTreeMap::new(),
         },
         None => resolve_offsets(py, origin, topic, options, &given)?,
@@ -107,7 +107,10 @@ pub(crate) fn resolve_scan<'py>(
     let ResolvedColumns { scan, lacks_fields, columns, warnings } = resolve_columns(py, request, scan)?;
 
     bounds.check(py, origin, &scan, &given)?;
-    source::warn(py, &[past_end_warnings, warnings].concat())?;
+    if let Some(problem) = past_end {
+        return Err(errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, problem));
+    }
+    source::warn(py, &warnings)?;
     source::warn(py, &parse_dates::warnings(&scan, bounds.base.is_some()))?;
     if scan.may_lack_rows() {
         let message = format!(
@@ -142,11 +145,7 @@ fn resolve_offsets(
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
 
     let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
-    let mut resumed = work::run(py, move || position::resumed(&source, options, read_to_end))?;
-    if let Some(problem) = resumed.past_end_warnings.pop() {
-        return Err(errors::coded(ErrorCode::OFFSET_OUT_OF_RANGE, problem));
-    }
-    Ok(resumed)
+    work::run(py, move || position::resumed(&source, options, read_to_end))
 }
 
 fn is_read_committed(isolation_level: &str) -> PyResult<bool> {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pyo3::exceptions::PyTypeError;
 use pyo3::prelude::*;
 use pyo3::types::PyList;
 use strandline_admin::topics::NewTopic;
@@ -38,6 +39,9 @@ pub(crate) fn create_topics(
     shape: ResultShape,
 ) -> PyResult<Call> {
     let configs: BTreeMap<_, _> = configs.into_iter().collect();
+    if let Some(count) = configs.get("partitions") {
+        return Err(PyTypeError::new_err(format!("partitions is not a topic config: use num_partitions={count}")));
+    }
     let topics = topics.into_iter().map(|(name, partitions)| NewTopic {
         replication_factor,
         configs: configs.clone(),

@@ -178,7 +178,7 @@ impl Writer<'_> {
     fn is_suspicious_time(&self, number: i128, kind: &DataType) -> bool {
         match kind {
             DataType::Date32 if self.is_from_json => true,
-            DataType::Timestamp(..) | DataType::Date32 => mistaken_unit(number, kind, "").is_some(),
+            DataType::Timestamp(..) | DataType::Date32 => mistaken_unit(number, kind).is_some(),
             _ => false,
         }
     }

@@ -187,8 +187,8 @@ impl<'a> Writer<'a> {
     #[inline]
     fn check_time_unit(&mut self, field: &str) -> EncodeResult {
         let Some(SuspiciousTime { number, written_as }) = self.suspicious_time.take() else { return Ok(()) };
-        if let Some(problem) = mistaken_unit(number, &written_as, field) {
-            return Err(problem);
+        if let Some(problem) = mistaken_unit(number, &written_as) {
+            return Err(format!(" {problem}"));
         }
         self.warnings.entry(field.to_owned()).or_insert_with(|| {
             format!(

@@ -200,7 +200,8 @@ impl TopicTailReader {
     /// stays buffered, so later calls fail again until it is dropped, for example by a seek.
     pub fn next(&mut self, timeout: Option<Duration>) -> BoxFuture<'_, Result<Option<RecordBatch>, ScanError>> {
         Box::pin(async move {
-            self.is_at_end = false;
+            // A member that is read again after its end polls once, so that it does not block a rebalance.
+            let mut must_poll = std::mem::take(&mut self.is_at_end) && self.consumer.config().group_id.is_some();
             if self.auto_commits {
                 self.auto_commit().await?;
             }
@@ -234,6 +235,10 @@ impl TopicTailReader {
                 let time_left = deadline.map(|deadline| deadline.saturating_sub(now));
                 let has_fetched_all = self.has_fetched_to_end();
                 if has_fetched_all && batch_wait.is_none() {
+                    if std::mem::take(&mut must_poll) {
+                        self.poll_consumer(Duration::ZERO).await?;
+                        continue;
+                    }
                     self.finish();
                     return Ok(None);
                 }
