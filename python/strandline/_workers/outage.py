@@ -56,10 +56,9 @@ class OutageDetector:
 
     def judge(self, task: Task[Any], now: float, *, always_counts: bool) -> FailureKind:
         """Record an undeclared failure, and return its meaning. `UNKNOWN` uses up a retry."""
-        previous_failure_at = task.failed_at
-        task.failed_at = now
-        task.first_failed_at = min(task.first_failed_at, now)
-        if len(task.messages) > 1 or not task.failures:
+        earlier = task.history
+        task.history = earlier._replace(first_failed_at=min(earlier.first_failed_at, now), last_failed_at=now)
+        if len(task.messages) > 1 or not earlier.used_attempts:
             self.first_failures += 1
             if self.suspects_outage:
                 self._refund_retries()
@@ -67,7 +66,7 @@ class OutageDetector:
 
         if always_counts:
             return FailureKind.UNKNOWN
-        if self._has_evidence(task, previous_failure_at):
+        if self._has_evidence(task, earlier.last_failed_at):
             self._charged_tasks.append(task)
             return FailureKind.UNKNOWN
         if not self.is_stuck(task, now):
@@ -77,12 +76,12 @@ class OutageDetector:
 
     def is_stuck(self, task: Task[Any], now: float) -> bool:
         """Return whether a task has been failing for too long, while no call succeeded and no task was given up."""
-        return now >= max(task.first_failed_at, self._success_ended_at, self._gave_up_at) + GIVE_UP_AFTER
+        return now >= max(task.history.first_failed_at, self._success_ended_at, self._gave_up_at) + GIVE_UP_AFTER
 
     def _refund_retries(self) -> None:
         for task in self._charged_tasks:
             # The first failure always counts. Another thread may not have added the refunded one yet.
-            task.failures = max(task.failures - 1, 1)
+            task.history = task.history._replace(used_attempts=max(task.history.used_attempts - 1, 1))
         self._charged_tasks.clear()
 
     def _has_evidence(self, task: Task[Any], previous_failure_at: float) -> bool:

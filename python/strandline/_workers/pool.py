@@ -22,7 +22,7 @@ from strandline._workers.outage import FAILURES_TO_PAUSE, OutageDetector
 from strandline._workers.pause import Pause, outage_retry_delay
 from strandline._workers.read_ahead import ReadAhead
 from strandline._workers.reporting import FailureLog, batch_location, describe
-from strandline._workers.schedule import M, Ownership, Schedule
+from strandline._workers.schedule import M, Ownership, Schedule, Stage
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
@@ -226,14 +226,14 @@ class Pool(Generic[M]):
             self.schedule.promote_newest()
         task = self.schedule.next(now, prefer_new=prefer_new)
         if task is not None:
-            pause.record_start(task, is_new=task.is_new)
+            pause.record_start(task, is_new=task.stage is Stage.NEW)
         return task
 
     def _promote_stuck_task(self, now: float) -> bool:
         """Make the task that has been failing longest the next probe, if it is due to be given up."""
         # Of the parts of a batch, the smallest is the closest to a single message.
         tasks = (retry.task for retry in self.schedule.retries)
-        oldest = min(tasks, key=lambda task: (task.first_failed_at, len(task.messages)), default=None)
+        oldest = min(tasks, key=lambda task: (task.history.first_failed_at, len(task.messages)), default=None)
         if oldest is None or self.rules.retries is not None or not self._outages.is_stuck(oldest, now):
             return False
         self.schedule.advance_retries({oldest}, -math.inf)
@@ -275,7 +275,7 @@ class Pool(Generic[M]):
             if self._has_another_attempt(task, failure.kind):
                 return Attempt(Verdict.RETRY, failure)
 
-        await self.outcomes.give_up(messages[0], failure, task.failures + 1)
+        await self.outcomes.give_up(messages[0], failure, task.history.used_attempts + 1)
         return Attempt(Verdict.GIVEN_UP, failure)
 
     def _classify(self, task: Task[M], raised: BaseException) -> FailureKind:
@@ -330,12 +330,12 @@ class Pool(Generic[M]):
         if is_released or len(task.messages) > 1:
             return True
         if kind is FailureKind.UNKNOWN:
-            return task.failures < self.rules.max_retries
+            return task.history.used_attempts < self.rules.max_retries
         return kind not in (FailureKind.BAD_MESSAGE, FailureKind.STUCK)
 
     async def _finish_messages(self, messages: list[M], task: Task[M]) -> None:
         for message in self.outcomes.finish(messages):
-            await self.outcomes.give_up(message, None, task.failures + 1)
+            await self.outcomes.give_up(message, None, task.history.used_attempts + 1)
 
     def _end_attempt(self, task: Task[M], attempt: Attempt) -> bool:
         """Record the result of an attempt. Return whether idle workers must recompute when their next task is due."""
@@ -403,18 +403,19 @@ class Pool(Generic[M]):
             self.schedule.schedule_retry(task, now, split=True)
         # Only an ordinary failure uses up one of the task's retries. An outage has its own counter and backoff.
         elif kind is FailureKind.UNKNOWN:
-            task.failures += 1
-            self.schedule.schedule_retry(task, now + self.rules.retry_delay(task.failures))
+            task.history = task.history._replace(used_attempts=task.history.used_attempts + 1)
+            self.schedule.schedule_retry(task, now + self.rules.retry_delay(task.history.used_attempts))
         else:
-            task.outage_failures += 1
-            self.schedule.schedule_retry(task, now + outage_retry_delay(task.outage_failures))
+            task.history = task.history._replace(outage_failures=task.history.outage_failures + 1)
+            self.schedule.schedule_retry(task, now + outage_retry_delay(task.history.outage_failures))
             if kind is FailureKind.SUSPECTED_OUTAGE:
                 self._awaiting_success.add(task)
 
     def _must_back_off_whole(self, batch: Task[M], kind: FailureKind) -> bool:
         """Return whether a batch uses up a retry instead of being split, because every call fails without a pause."""
         is_all_failing = kind is FailureKind.UNKNOWN and self._outages.first_failures >= FAILURES_TO_STOP_SPLITTING
-        return is_all_failing and not self.is_paused and not batch.is_new and batch.failures < self.rules.max_retries
+        has_retries_left = batch.history.used_attempts < self.rules.max_retries
+        return is_all_failing and not self.is_paused and batch.stage is Stage.RETRIED and has_retries_left
 
     def _count_outcomes(self, messages: list[M], *, is_done: bool) -> None:
         done, failed = self.outcomes.count(messages, is_done=is_done)

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from strandline._base.clock import monotonic
 from strandline._workers.failures import FailureKind, is_producer_busy
+from strandline._workers.schedule import Stage
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -55,7 +56,7 @@ def batch_location(messages: Sequence[Message]) -> str:
 
 def most_retried(tasks: Iterable[Task[M]]) -> Task[M]:
     """Return the task that has failed most often, which is the most likely to hold the others up."""
-    return max(tasks, key=lambda task: task.failures + task.outage_failures)
+    return max(tasks, key=lambda task: task.history.used_attempts + task.history.outage_failures)
 
 
 class FailureLog:
@@ -85,16 +86,16 @@ class FailureLog:
                 "%s, which is given up because no call has succeeded for ten minutes: %s", text, describe(error)
             )
             return
-        if is_batch and not task.is_new:
+        if is_batch and task.stage is Stage.RETRIED:
             LOG.info("%s, which is part of a split batch: %s", text, describe(error))
             return
 
         if failure.kind is FailureKind.BAD_MESSAGE:
             text += " (not retried, because of reject_on)"
         else:
-            text += f" (attempt {task.failures + 1} of {self._max_attempts})"
+            text += f" (attempt {task.history.used_attempts + 1} of {self._max_attempts})"
         # Log retries, and errors that recur too often, without a traceback.
-        if task.failures or (count := self._count_error(error)) > MAX_TRACEBACKS:
+        if task.history.used_attempts or (count := self._count_error(error)) > MAX_TRACEBACKS:
             LOG.info("%s: %s", text, describe(error))
             return
 

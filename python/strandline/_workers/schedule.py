@@ -21,7 +21,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import accumulate, compress, islice
-from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias, TypeVar
 
 from strandline._strandline import _total_size
 
@@ -55,19 +55,33 @@ class Ownership(Enum):
     RECLAIMED = "reclaimed"
 
 
-class Task(Generic[M]):
-    """Messages that the handler processes in one call."""
+class Stage(Enum):
+    """Whether the handler has seen a task's messages before."""
 
-    # Whether this is the first call with these messages.
-    is_new = True
+    NEW = "new"
+    # The task, or the batch that it was split from, has failed.
+    RETRIED = "retried"
+
+
+class FailureHistory(NamedTuple):
+    """The failed calls of a task. It is immutable, so that all tasks without a failure share one instance."""
+
     # The number of attempts that have been used up, and the number of calls that failed because of an outage.
-    failures = 0
-    outage_failures = 0
-    # When the current attempt began, and when the first and the latest undeclared failure happened.
-    started_at = math.inf
-    first_failed_at = math.inf
-    failed_at = math.inf
+    used_attempts: int = 0
+    outage_failures: int = 0
+    # When the first and the latest undeclared failure happened.
+    first_failed_at: float = math.inf
+    last_failed_at: float = math.inf
 
+
+class Task(Generic[M]):
+    """Messages that the handler processes in one call. The defaults are class attributes, which keeps a task cheap."""
+
+    stage = Stage.NEW
+    history = FailureHistory()
+
+    # The remaining fields describe the current attempt. `Schedule` resets them for each retry.
+    started_at = math.inf
     ownership = Ownership.OWNED
     # The messages that the handler acknowledged before it raised, and those that were dropped during the current
     # attempt. Neither are retried.
@@ -234,7 +248,7 @@ class Schedule(Generic[M]):
         task.acknowledged_messages = ()
         task.dropped = frozenset()
         task.ownership = Ownership.OWNED
-        task.is_new = False
+        task.stage = Stage.RETRIED
         if not task.messages:
             return
 
@@ -430,10 +444,9 @@ def _task_of(messages: list[M], keys: list[OrderingKey]) -> Task[M]:
 def _part_of(task: Task[M], messages: list[M], keys: list[OrderingKey]) -> Task[M]:
     """Return a task with some messages of another. A single message gets its own attempts."""
     part = _task_of(messages, keys)
-    part.is_new = False
-    part.first_failed_at = task.first_failed_at
-    if len(messages) > 1:
-        part.failures = task.failures
+    part.stage = Stage.RETRIED
+    used_attempts = task.history.used_attempts if len(messages) > 1 else 0
+    part.history = FailureHistory(used_attempts, first_failed_at=task.history.first_failed_at)
     return part
 
 

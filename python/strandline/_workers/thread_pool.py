@@ -87,7 +87,7 @@ class ThreadPool(Pool[M]):
 
                 self._meter.end(call, has_failed=False)
                 for message in outcomes.finish(messages):
-                    complete(outcomes.give_up(message, None, task.failures + 1))
+                    complete(outcomes.give_up(message, None, task.history.used_attempts + 1))
                 attempt = SUCCEEDED
             except BaseException as error:  # the caller raises it
                 self.control.stop(error)

@@ -43,7 +43,7 @@ class QueueRunner(Runner[QueueMessage]):
         self.client_identity = native._identity()
         self.group_id = native.names[1]
         self.has_begun = False
-        # Outcomes of messages that their handlers released (`None`) or rejected (`False`), keyed by `id(job)` until
+        # Outcomes of messages that their handlers released (`None`) or rejected (`False`), keyed by `id(message)` until
         # they are counted.
         self._declined_outcomes: dict[int, bool | None] = {}
         # Set when no messages are in flight anymore.
@@ -113,88 +113,94 @@ class QueueRunner(Runner[QueueMessage]):
         while not self.detached_event.is_set() and monotonic() < deadline:
             await asyncio.sleep(TICK / 10)
 
-    async def _wait_until_acknowledged(self, job: QueueMessage) -> None:
+    async def _wait_until_acknowledged(self, message: QueueMessage) -> None:
         """Fetch nothing until this message is acknowledged. A crash during its backoff would cost it a delivery."""
-        while not self.native.ended and not await self.pool.wait(lambda: job.decided or self.control.is_stopping):
+        while not self.native.ended and not await self.pool.wait(lambda: message.decided or self.control.is_stopping):
             await self._dead_letter_last_deliveries()
 
     async def _dead_letter_last_deliveries(self) -> None:
         """Dead-letter any prefetched messages that are on their last delivery."""
-        while self.dead_letters is not None and not self.control.is_abandoned and (job := self.native.take_last()):
-            await self._dead_letter_unprocessed(job)
+        while self.dead_letters is not None and not self.control.is_abandoned and (message := self.native.take_last()):
+            await self._dead_letter_unprocessed(message)
 
-    async def _dead_letter_unprocessed(self, job: QueueMessage) -> None:
-        reason = f"delivered {job.deliveries} times: its workers have crashed, lost its lock, or released it"
-        await self._write_dead_letter(job, reason)
-        LOG.warning("%s-%s at offset %s was dead-lettered after being %s", job.topic, job.partition, job.offset, reason)
+    async def _dead_letter_unprocessed(self, message: QueueMessage) -> None:
+        reason = f"delivered {message.deliveries} times: its workers have crashed, lost its lock, or released it"
+        await self._write_dead_letter(message, reason)
+        LOG.warning(
+            "%s-%s at offset %s was dead-lettered after being %s",
+            message.topic,
+            message.partition,
+            message.offset,
+            reason,
+        )
         self.pool.count_failed()
 
-    async def _write_dead_letter(self, job: QueueMessage, reason: Exception | str) -> None:
+    async def _write_dead_letter(self, message: QueueMessage, reason: Exception | str) -> None:
         if self.dead_letters is not None:
-            await self.dead_letters.write(job, self.group_id, job.deliveries, reason)
-            job._dead_lettered()
+            await self.dead_letters.write(message, self.group_id, message.deliveries, reason)
+            message._dead_lettered()
 
-    def is_decided(self, job: QueueMessage) -> bool:
+    def is_decided(self, message: QueueMessage) -> bool:
         """Return whether the handler has accepted, released or rejected the message."""
-        return job.decided
+        return message.decided
 
     def is_closing(self) -> bool:
         """Return whether the queue or its client is being closed."""
         return self.native.ended
 
-    def count(self, jobs: list[QueueMessage], *, is_done: bool) -> DoneAndFailedCounts:
+    def count(self, messages: list[QueueMessage], *, is_done: bool) -> DoneAndFailedCounts:
         """Return how many messages count as done, and how many as failed. Released messages count as neither."""
-        outcomes = [self._declined_outcomes.pop(id(job), is_done) for job in jobs]
+        outcomes = [self._declined_outcomes.pop(id(message), is_done) for message in messages]
         return outcomes.count(True), outcomes.count(False)
 
-    def _note_decision(self, job: QueueMessage) -> None:
+    def _note_decision(self, message: QueueMessage) -> None:
         """Record whether the handler accepted, rejected or released a message.
 
         Repeating the same acknowledgement succeeds and any other raises, so trying them reveals the handler's choice.
         """
         with suppress(InvalidRequestError):
-            job.accept()
+            message.accept()
             return
         try:
-            job.reject()
+            message.reject()
         except InvalidRequestError:
-            self._declined_outcomes[id(job)] = None
+            self._declined_outcomes[id(message)] = None
         else:
-            self._declined_outcomes[id(job)] = False
+            self._declined_outcomes[id(message)] = False
 
-    async def is_committed(self, _jobs: list[QueueMessage]) -> bool:
+    async def is_committed(self, _messages: list[QueueMessage]) -> bool:
         """Return `False`, because messages are never acknowledged in a transaction."""
         return False
 
-    def finish(self, jobs: list[QueueMessage]) -> list[QueueMessage]:
+    def finish(self, messages: list[QueueMessage]) -> list[QueueMessage]:
         """Accept the messages that their handler has not acknowledged. Return those that await dead-lettering."""
         rejected = []
-        for job in jobs:
-            if not job.decided:
-                job.accept()
+        for message in messages:
+            if not message.decided:
+                message.accept()
                 continue
 
-            self._note_decision(job)
-            if job._awaits_letter:
-                rejected.append(job)
+            self._note_decision(message)
+            if message._awaits_letter:
+                rejected.append(message)
         return rejected
 
-    async def give_up(self, job: QueueMessage, failure: Failure | None, tries: int) -> None:
+    async def give_up(self, message: QueueMessage, failure: Failure | None, tries: int) -> None:
         """Write a message to the dead-letter topic. Without one, reject it for `reject_on`, and otherwise raise."""
-        if job.decided and not job._awaits_letter:
-            self._note_decision(job)
+        if message.decided and not message._awaits_letter:
+            self._note_decision(message)
         elif self.dead_letters is not None or failure is None:
-            await self._write_dead_letter(job, "rejected by its handler" if failure is None else failure.error)
+            await self._write_dead_letter(message, "rejected by its handler" if failure is None else failure.error)
         elif failure.kind is FailureKind.BAD_MESSAGE:
-            job.reject()
-            LOG.warning("%s was rejected because of reject_on: %s", location(job), describe(failure.error))
+            message.reject()
+            LOG.warning("%s was rejected because of reject_on: %s", location(message), describe(failure.error))
         else:
-            self.raise_failure(job, failure.error, tries)
+            self.raise_failure(message, failure.error, tries)
 
-    def crashed(self, job: QueueMessage) -> None:
+    def crashed(self, message: QueueMessage) -> None:
         """Release a message whose handler terminated the loop, so that it uses up a delivery as it would in a crash."""
-        if not job.decided:
-            job.release()
+        if not message.decided:
+            message.release()
 
     async def isolate(self) -> None:
         """Flush pending acknowledgements to the brokers."""
