@@ -387,9 +387,30 @@ class StateLog(Generic[StateT]):
         """Write the checkpoint and commit the transaction.
 
         The output must reflect every input record before `offsets`. Lag and `catch_up` are measured from these offsets.
+        If they are `None`, the checkpoint keeps the positions in `state`. A reset passes `{}` to discard them.
         """
         base_state: State = state
         positions = base_state.get("positions", {}) if offsets is None else by_topic(offsets)
+        # This may wait for the group's coordinator, so do it before the checkpoint opens a transaction.
+        group_offsets = self._group_offsets_for(offsets)
+
+        self._send_checkpoint(state, positions)
+        if group_offsets:
+            self._begin_transaction().send_offsets(self._group_consumer, group_offsets)
+            self._group_offsets = group_offsets
+        self._commit_transaction()
+
+        if self.runner is not None:
+            self.runner.note_progress()
+            self.runner.positions = by_partition(positions)
+
+    def _group_offsets_for(self, offsets: Mapping[Partition, int] | None) -> dict[TopicPartition, CommittedOffset]:
+        """Return the consumer group offsets that show a run's lag to Kafka tools. The job never resumes from them."""
+        if not offsets or self.runner is None:
+            return {}
+        return self.runner.group.commits(offsets)
+
+    def _send_checkpoint(self, state: StateT, positions: dict[str, dict[str, int]]) -> None:
         common_fields = State(
             positions=positions,
             started_empty=self._started_empty,
@@ -397,17 +418,13 @@ class StateLog(Generic[StateT]):
             format=self._format.written,
         )
         text = json.dumps({**state, **common_fields}, separators=(",", ":"))
-
-        group_offsets = self.runner.group.commits(offsets) if offsets and self.runner is not None else {}
         self.send_text(self.job.state_topic, self.job.name, text)
-        transaction = self._begin_transaction()
-        if group_offsets:
-            self._group_offsets = group_offsets
-            transaction.send_offsets(self._group_consumer, self._group_offsets)
 
-        # Exiting the transaction's context without an exception commits it.
+    def _commit_transaction(self) -> None:
+        transaction = self._begin_transaction()
         self._transaction = None
         try:
+            # Exiting the transaction's context without an exception commits it.
             transaction.__exit__(None, None, None)
         except errors.TransactionAbortableError:
             # Raise the failed record's own error, because only that error shows whether a retry may succeed.
@@ -416,9 +433,6 @@ class StateLog(Generic[StateT]):
             raise
 
         self._committed_at = monotonic()
-        if self.runner is not None:
-            self.runner.note_progress()
-            self.runner.positions = by_partition(positions)
         self._record_committed_ends()
 
     def _record_committed_ends(self) -> None:

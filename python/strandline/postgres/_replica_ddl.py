@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import re
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import psycopg
@@ -71,24 +70,35 @@ def rename_column(target: Target, old: str, new: str) -> str:
 
 
 def change_type(db: Connection, target: Target, column: Column, type_name: str) -> str:
-    """Return a statement that converts a column to the source's type. This scans the table, outside any transaction."""
-    table = quoted(target.schema, target.name)
+    """Return a statement that changes a column to the source's type, and loses as little as possible.
+
+    It converts the values if all of them can be cast. Otherwise it replaces them with nulls, which the sink refills. A
+    key cannot be null, so for a key column it deletes the rows instead.
+    """
     name = quoted(column.name)
-    retype = f"ALTER COLUMN {name} TYPE {type_name} USING"
+    if _can_cast_all_rows(db, target, column, type_name):
+        return _alter(target, [f"ALTER COLUMN {name} TYPE {type_name} USING {name}::text::{type_name}"])
 
-    # Try the cast on every row. If a value does not convert, the statement has to discard data instead.
-    with suppress(psycopg.DataError):
-        db.execute(f"SELECT count({name}::text::{type_name}) FROM {table}")
-        return _alter(target, [f"{retype} {name}::text::{type_name}"])
-
-    discard = [f"ALTER COLUMN {name} DROP DEFAULT", f"{retype} NULL"]
-    caution = (
-        "because they do not convert. The sink rewrites its own rows; to keep others, repeat the source's migration"
-    )
+    retype_as_null = [f"ALTER COLUMN {name} DROP DEFAULT", f"ALTER COLUMN {name} TYPE {type_name} USING NULL"]
     if column.name in target.key:
-        return f"TRUNCATE {table}; {_alter(target, discard)} /* deletes all rows, {caution} */"
-    statement = _alter(target, _allow_nulls(db, target, [column.name]) + discard)
-    return f"{statement} /* discards the column's values, {caution} */"
+        statement = f"TRUNCATE {quoted(target.schema, target.name)}; {_alter(target, retype_as_null)}"
+        loss = "deletes all rows"
+    else:
+        statement = _alter(target, _allow_nulls(db, target, [column.name]) + retype_as_null)
+        loss = "discards the column's values"
+
+    advice = "The sink rewrites its own rows; to keep others, repeat the source's migration"
+    return f"{statement} /* {loss}, because they do not convert. {advice} */"
+
+
+def _can_cast_all_rows(db: Connection, target: Target, column: Column, type_name: str) -> bool:
+    """Scan the table. A failed cast would abort an open transaction, so call this outside of one."""
+    cast = f"{quoted(column.name)}::text::{type_name}"
+    try:
+        db.execute(f"SELECT count({cast}) FROM {quoted(target.schema, target.name)}")
+    except psycopg.DataError:
+        return False
+    return True
 
 
 def _resolution(type_name: str) -> float | None:
