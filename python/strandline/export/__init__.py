@@ -122,8 +122,9 @@ class Export(BaseJob[JobStatus]):
     every : float, str or timedelta, default "1m"
         The longest time that a change waits before it is written. A topic export writes sooner if about 128 MB of
         records accumulate.
-    start : position, default "earliest"
-        Where the first run starts in a topic: "earliest", "latest", a time, or offsets.
+    start : position, optional
+        Where the first run starts in a topic: "earliest", "latest", a time, or offsets. By default, it starts at the
+        earliest records, and an export without `key` raises if the target contains another writer's rows.
     errors : {"raise", "reject"}, default "raise"
         Whether an invalid record in a topic stops the export, or is sent to the topic `NAME-rejected`.
     columns : list of str, or dict of str to str, optional
@@ -167,7 +168,7 @@ class Export(BaseJob[JobStatus]):
         partition_by: str | TimePart | Sequence[str | TimePart] | None = None,
         key: str | Sequence[str] | None = None,
         every: Duration = "1m",
-        start: Position = "earliest",
+        start: Position | None = None,
         errors: Literal["raise", "reject"] = "raise",
         columns: Sequence[str] | Mapping[str, str] | None = None,
         partitions: Numbers | None = None,
@@ -203,7 +204,8 @@ class Export(BaseJob[JobStatus]):
             partition_by=list(partition_by or ()),
             key=[] if key is None else convert.names("key", key),
             every=convert.duration("every", every),
-            start=start,
+            start="earliest" if start is None else start,
+            has_explicit_start=start is not None,
             errors=errors,
             partitions=None if partitions is None else convert.numbers("partitions", partitions),
             columns=selected_columns,

@@ -57,6 +57,7 @@ class DeltaTarget(Target):
         store = self._store
         lineage = cursor.lineage
         partitions = list(cursor.log().ranges)
+        store.sync()
         table_positions = self.positions(state, lineage, partitions)
 
         lineage.check_failovers(spec.job, spec.target, store.failovers(lineage))
@@ -132,6 +133,8 @@ class DeltaTarget(Target):
         """
         target = self.spec.target
         contents = self._store.mark("contents")
+        if contents in (None, Contents.CLEARED):
+            self.reject_foreign_rows()
         if contents == Contents.TABLE:
             raise self.would_duplicate(f"{target} is the replica of a view or captured table", "earliest")
 

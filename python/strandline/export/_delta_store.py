@@ -13,7 +13,7 @@ ORIGIN is the first id of the source topic.
 | `end/PARTITION` | the offsets that `payload` refers to, under a name that does not depend on the origin |
 
 Crash: a commit is atomic, and contains both its rows and its marks. It uses the table handle that read the marks, so it
-fails if another process has committed them in the meantime.
+fails if another process has committed them in the meantime. A local commit is fsynced before the export continues.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import enum
 import os
 import re
 from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import deltalake
@@ -34,6 +35,7 @@ from strandline._sql.tables import quoted
 from strandline.export._delta_large_rows import plan_overwrite
 from strandline.export._delta_options import DeltaOptions
 from strandline.export._delta_types import delta_schema
+from strandline.export._durable import create_directory, sync_delta_commit
 from strandline.export._specs import DELETED
 from strandline.export._target import Overtaken, UnclassifiedFailure
 
@@ -117,6 +119,11 @@ class DeltaStore:
         with self._translate_errors(), suppress(TableNotFoundError):
             return deltalake.DeltaTable(self._spec.target, storage_options=self._options.current())
         return None
+
+    def sync(self) -> None:
+        """Make the last commit of a local table durable. Raise if a power loss has damaged it."""
+        if self._table is not None and not self._spec.is_in_cloud:
+            sync_delta_commit(Path(self._spec.target), self._table.version())
 
     def _id_and_version(self) -> tuple[object, int] | None:
         return None if self._table is None else (self._table.metadata().id, self._table.version())
@@ -246,6 +253,7 @@ class DeltaStore:
         assert self._table is not None
         with self._translate_errors():
             deltalake.write_deltalake(self._table, rows, commit_properties=self._commit_properties(marks), **options)
+        self.sync()
         self._marks.update(marks)
 
     def append(self, rows: pa.Table | None, marks: Marks) -> None:
@@ -276,6 +284,7 @@ class DeltaStore:
             if is_keyed and _FILE_SIZE_PROPERTY not in self._table.metadata().configuration:
                 with self._translate_errors():
                     self._table.alter.set_table_properties(properties)
+                self.sync()
                 self._check_marks()
             self._write(
                 rows, marks, mode="overwrite", schema_mode="overwrite", partition_by=self._spec.partition_columns
@@ -287,6 +296,8 @@ class DeltaStore:
             raise
 
     def _create(self, rows: pa.RecordBatchReader, marks: Marks, properties: dict[str, str]) -> None:
+        if not self._spec.is_in_cloud:
+            create_directory(Path(self._spec.target))
         with self._translate_errors():
             deltalake.write_deltalake(
                 self._spec.target,
@@ -300,6 +311,7 @@ class DeltaStore:
             )
         self._marks.update(marks)
         self.reopen()
+        self.sync()
 
     def merge(self, rows: pa.Table, key: list[str], marks: Marks) -> None:
         """Upsert rows with distinct keys, and delete those whose `DELETED` column is true."""
@@ -311,6 +323,7 @@ class DeltaStore:
             overwrite = plan_overwrite(self._table, rows, key)
         if overwrite is None:
             self._execute_merge(rows, key, marks)
+            self.sync()
         else:
             upserts = rows.filter(pc.invert(rows[DELETED])).drop_columns(DELETED)
             self._write(upserts, marks, mode="overwrite", schema_mode="merge", **overwrite._asdict())

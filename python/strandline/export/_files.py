@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from strandline._strandline import NativeObjects
+from strandline.export._durable import create_directory, sync_descriptor, sync_directory
 
 if TYPE_CHECKING:
     from strandline.export._specs import ExportSpec
@@ -70,10 +71,10 @@ class LocalFiles:
         if os.path.lexists(path) and not self.is_parquet(name):
             raise ValueError(f"the export needs the name {path}, but did not create that file: move it elsewhere")
 
-        _create_directory(path.parent)
+        create_directory(path.parent)
         if not _has_linked(path, content):
             _write_hidden(path, content)
-        _sync_directory(path.parent)
+        sync_directory(path.parent)
 
     def is_parquet(self, name: str) -> bool:
         """Return whether `name` is a regular Parquet file that pyarrow has written, as an export's files are."""
@@ -113,23 +114,6 @@ class LocalFiles:
                 (self._root / directory).rmdir()
 
 
-def _create_directory(directory: Path) -> None:
-    if not directory.is_dir():
-        _create_directory(directory.parent)
-        directory.mkdir(exist_ok=True)
-        _sync_directory(directory.parent)
-
-
-def _sync_directory(directory: Path) -> None:
-    # Windows cannot open a directory, and does not need to fsync it.
-    if os.name != "nt":
-        descriptor = os.open(directory, os.O_RDONLY)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
-
-
 def _has_linked(path: Path, content: bytes) -> bool:
     """Write an unnamed `O_TMPFILE` file and link it at `path`. Return `False` if that is not supported."""
     try:
@@ -158,7 +142,7 @@ def _write_hidden(path: Path, content: bytes) -> None:
         with hidden.open("wb") as file:
             file.write(content)
             file.flush()
-            os.fsync(file.fileno())
+            sync_descriptor(file.fileno())
         hidden.replace(path)
     finally:
         for leftover in path.parent.glob(f".{path.name}.*.part"):

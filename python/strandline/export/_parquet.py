@@ -17,7 +17,6 @@ import zlib
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
-import pyarrow.compute as pc
 from pyarrow import parquet
 
 from strandline._jobs.cursor import from_saved
@@ -89,6 +88,8 @@ class ParquetTarget(Target):
             raise ValueError(f"{problem}: move the files there, or call reset() to write all rows again")
 
         if startup in ("new", "reset") and any(name.endswith(".parquet") for name in names):
+            if startup == "new":
+                self.reject_foreign_rows()
             self.warn_of_existing_rows()
         self._count_files(state, batch_numbers)
         cursor.positions = cursor.rewound(self.positions(state, cursor.lineage, []))
@@ -112,24 +113,8 @@ class ParquetTarget(Target):
         """Return the columns of the files written so far."""
         return columns.from_text(state["fields"])
 
-    def _without_empty_partition_values(self, rows: pa.Table) -> pa.Table:
-        """Replace empty strings with null, as Hive and Spark do. Spark rejects a dataset with a directory `city=`."""
-        for name in self.spec.partition_columns:
-            if "string" not in str(rows[name].type):
-                continue
-
-            is_empty = pc.equal(rows[name], "")
-            if pc.any(is_empty).as_py():
-                change = f"writes empty strings in the partition column {name!r} as null"
-                self.runner.log_once(f"empty {name}", f"{change}, because Hive partitioning cannot represent them")
-                rows = rows.set_column(rows.column_names.index(name), name, pc.if_else(is_empty, None, rows[name]))
-        return rows
-
     def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
         """Conform rows to the columns and types of the files written so far."""
-        if state.get("hive_paths"):
-            rows = self._without_empty_partition_values(rows)
-
         known = self.columns(state)
         if self.spec.schema is not None:
             # Omit columns that were removed from the declared schema. Without a declared schema, missing columns are

@@ -110,12 +110,13 @@ def _partition_value_problem(spec: ExportSpec, column: str, text: str, *, hive_p
     if spec.format == "parquet":
         name = directory_name(column, text, hive_paths=hive_paths)
     else:
-        # deltalake percent-encodes every non-ASCII byte, and stores an empty string as null.
+        # deltalake percent-encodes every non-ASCII byte.
         name = f"{column}={quote(text, safe='')}"
 
     if len(name.encode()) > _MAX_BYTES:
         return TOO_LONG
-    if text == _NULL or (spec.format == "delta" and not text):
+    # Delta and Hive store an empty string as null, and Spark rejects a dataset with the directory `city=`.
+    if text == _NULL or (not text and (hive_paths or spec.format == "delta")):
         return f"is {text!r}, which {MEANS_NULL}"
     return None
 

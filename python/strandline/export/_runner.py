@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
+from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -42,6 +43,16 @@ _RETRIES = 2
 # How long the object store client retries a request, and how long startup waits for an unresponsive store.
 _REQUEST_RETRY_SECONDS = 25.0
 _STARTUP_RETRY_SECONDS = 180.0
+
+
+class _SourceKind(Enum):
+    """What the name of an export's source refers to."""
+
+    TOPIC = "topic"
+    # A view or captured table.
+    TABLE = "table"
+    # It may have been either, because an export can be reset after its source was deleted.
+    MISSING = "missing"
 
 
 class ExportRunner(BaseRunner[JobStatus]):
@@ -212,28 +223,33 @@ class ExportRunner(BaseRunner[JobStatus]):
         lag = topics.unread_records(log, cursor.rewound(positions))
         return JobStatus(lag=lag)._with(waits_for=waits_for)
 
+    def _source_kind(self) -> _SourceKind:
+        try:
+            return _SourceKind.TABLE if table_source.is_table(self.client, self.spec.topic) else _SourceKind.TOPIC
+        except errors.UnknownTopicOrPartitionError:
+            return _SourceKind.MISSING
+
     def reset(self, start: Any, *, clear: bool) -> None:
-        """Replace the checkpoint, which stops the run that owns it."""
-        # True for a view or captured table, false for a plain topic, and `None` if the source does not exist.
-        is_table = None
-        with suppress(errors.UnknownTopicOrPartitionError):
-            is_table = table_source.is_table(self.client, self.spec.topic)
-        if is_table and start is not None:
+        """Replace the checkpoint, which stops the run that owns it. All checks precede the first change."""
+        source_kind = self._source_kind()
+        if source_kind is _SourceKind.TABLE and start is not None:
             table_source.reject_options(self, self.spec.topic, ["start"])
-        first_state = None if start is None else self._context.first_state(start)
+        restart = None if start is None else self._context.first_state(start)
 
         with self._as_job_errors():
             # This rejects the state of another kind of job.
             saved = FORMAT.last(self.job, self.client) or {}
-            if clear and self.spec.format == "delta" and is_table is not False:
+            # A topic export may share its Delta table with other writers, but a replica must own its table.
+            may_be_replica = self.spec.format == "delta" and source_kind is not _SourceKind.TOPIC
+            if clear and may_be_replica:
                 self._check_clearable(saved)
 
-            input_topics = [self.spec.topic] if is_table is False else []
+            input_topics = [self.spec.topic] if source_kind is _SourceKind.TOPIC else []
             with self._context.ownership.new_log(input_topics) as log:
-                self._replace_checkpoint(log, first_state, clear=clear, has_topic=is_table is False)
+                self._replace_checkpoint(log, source_kind, restart, clear=clear)
 
     def _replace_checkpoint(
-        self, log: StateLog[ExportState], restart: ExportState | None, *, clear: bool, has_topic: bool
+        self, log: StateLog[ExportState], source_kind: _SourceKind, restart: ExportState | None, *, clear: bool
     ) -> None:
         """Discard the checkpoint, optionally clear the target, and commit `restart` if there is one."""
         saved = log.load() or {}
@@ -244,7 +260,7 @@ class ExportRunner(BaseRunner[JobStatus]):
             log.settle_all()
 
         if clear:
-            self._clear_target(has_topic=has_topic)
+            self._clear_target(source_kind)
 
         if restart is not None:
             restart["is_reset"] = True
@@ -263,8 +279,8 @@ class ExportRunner(BaseRunner[JobStatus]):
         if not saved.get("fields") or saved["target"] != self.spec.target:
             check_written(self.spec, DeltaStore(self.spec), None)
 
-    def _clear_target(self, *, has_topic: bool) -> None:
-        if has_topic:
+    def _clear_target(self, source_kind: _SourceKind) -> None:
+        if source_kind is _SourceKind.TOPIC:
             partitions = list(topics.ends(self.client.topic(self.spec.topic)))
             self._context.new_target().clear(lineage_of_topic(self.client, self.spec.topic), partitions)
         else:

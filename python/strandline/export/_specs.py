@@ -42,6 +42,7 @@ class ExportSpec:
     # In seconds.
     every: float
     start: Any
+    has_explicit_start: bool
     errors: str
     partitions: list[int] | None
     columns: list[str] | dict[str, str] | None

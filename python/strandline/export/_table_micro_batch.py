@@ -64,6 +64,7 @@ class TableMicroBatchLoop:
         self._source = source
         self._state = context.ownership.load(log) or {}
         self._store = DeltaStore(self._spec)
+        self._store.sync()
 
     def run(self, arrivals: Arrivals) -> None:
         """Replicate the table immediately, and then after each change, until the run stops."""

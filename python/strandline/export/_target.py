@@ -90,6 +90,12 @@ class Target(ABC):
         keep = f"reset(start={restart!r}) to keep the existing rows and export from that position, accepting duplicates"
         return ValueError(f"{problem}, so rows could be duplicated or skipped: {self.rebuild_advice()}, or {keep}")
 
+    def reject_foreign_rows(self) -> None:
+        """Raise before appending to another writer's rows, which may be the same records, unless `start` was given."""
+        if not self.spec.has_explicit_start:
+            problem = f"{self.spec.target} already contains rows that it has not written, and it could duplicate them"
+            raise ValueError(f'{problem}: choose an empty target, or pass start="earliest" or start="latest" to append')
+
     def warn_of_existing_rows(self) -> None:
         """Warn that the export starts on a target that is not empty."""
         problem = f"is keeping existing rows in {self.spec.target} that are not covered by its checkpoint"

@@ -123,15 +123,20 @@ def test_advice_fixes_table_with_different_partitioning(table: Lake, clears: boo
     assert table.column() == [1, 2]
 
 
-def test_advice_fixes_target_with_rows_from_another_export(
-    lake: Lake, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    for writer in (Lake(lake.cluster, lake.target, lake.format), lake):
-        writer.send([1])
-        writer.run()
-    assert "choose an empty target" in caplog.text
-    lake.target = tmp_path / "empty"
-    follow_reset(lake.export(), caplog.text, "")
+def test_advice_fixes_target_with_rows_from_another_export(lake: Lake, tmp_path: Path) -> None:
+    lake.send([1])
+    lake.run()
+    lake.name += "-renamed"
+    for _ in range(2):
+        failure(lake.export(), 'choose an empty target, or pass start="earliest"')
+    assert lake.column() == [1]
+
+    lake.run(start="earliest")
+    assert lake.column() == [1, 1]
+
+    lake.name += "-again"
+    lake.target = tmp_path.with_name(f"{tmp_path.name}-empty")
+    lake.run()
     assert lake.column() == [1]
 
 

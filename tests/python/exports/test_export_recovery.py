@@ -139,7 +139,8 @@ def test_an_existing_table_is_reported_and_kept(table: Lake, caplog: pytest.LogC
     deltalake.write_deltalake(table.target, pa.table({"n": [0], "city": ["a"]}), partition_by="city")
     table.send([{"n": 1, "city": "a"}])
     failure(table.export(schema=WITH_CITY), r"pass partition_by=\['city'\]")
-    table.run(schema=WITH_CITY, partition_by=["city"])
+    failure(table.export(schema=WITH_CITY, partition_by=["city"]), "already contains rows")
+    table.run(schema=WITH_CITY, partition_by=["city"], start="earliest")
     assert "that are not covered by its checkpoint" in caplog.text
     assert table.column() == [0, 1]
 
@@ -278,12 +279,12 @@ def test_an_invalid_record_stops_a_keyed_export_only_until_it_is_superseded(tabl
     assert table.column() == [1, 2]
 
 
-def test_partition_directories_follow_hive(files: Lake, caplog: pytest.LogCaptureFixture) -> None:
+def test_partition_directories_follow_hive(files: Lake) -> None:
     files.send({"n": n, "city": city} for n, city in enumerate(["", None, "5 €"]))
-    files.run(schema=WITH_CITY, partition_by="city")
+    failure(files.export(schema=WITH_CITY, partition_by="city"), "its city is '', which means null")
+    assert files.run(schema=WITH_CITY, partition_by="city", errors="reject").rejected == 1
     assert [path.parent.name for path in files.paths()] == ["city=5%20€", "city=__HIVE_DEFAULT_PARTITION__"]
-    assert files.column() == [0, 1, 2]
-    assert "writes empty strings in the partition column 'city' as null" in caplog.text
+    assert files.column() == [1, 2]
 
 
 def test_an_unfinished_batch_keeps_its_legacy_directory_names(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -297,6 +298,7 @@ def test_an_unfinished_batch_keeps_its_legacy_directory_names(files: Lake, monke
 
     files.send([{"n": 1, "city": ""}, {"n": 2, "city": "€"}])
     monkeypatch.setattr(StateLog, "commit", commit_legacy)
+    monkeypatch.setattr("strandline.export._partitioning.misfits", lambda *_, **__: [])
     monkeypatch.setattr(ParquetTarget, "write", crash)
     with pytest.raises(CrashError):
         files.run(schema=WITH_CITY, partition_by="city")
