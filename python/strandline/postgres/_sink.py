@@ -20,7 +20,7 @@ from strandline.postgres._preflight import check_permissions
 from strandline.postgres._sink_context import SinkContext
 from strandline.postgres._sink_state import Checkpoint, Saved
 from strandline.postgres._sink_table import TableMicroBatchLoop, bookmark_of
-from strandline.postgres._sink_topic import TopicMicroBatchLoop, describe_target, has_visible_rows
+from strandline.postgres._sink_topic import TopicMicroBatchLoop, describe_target, may_have_rows
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -203,7 +203,7 @@ class SinkRunner(DatabaseRunner):
         if self.spec.key or self.spec.has_explicit_start or self._is_table() is not False:
             return False
         target = targets.describe_all(db, self.spec)
-        return target is not None and has_visible_rows(db, target)
+        return target is not None and may_have_rows(db, target)
 
     def _clear_target(self, db: Connection, target: Target, saved: Saved | None) -> int:
         """Delete the rows that a replica wrote. A topic sink does not track its rows, so delete all of them.

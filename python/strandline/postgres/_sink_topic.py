@@ -47,6 +47,11 @@ if TYPE_CHECKING:
     from strandline.typing import ValueReading
 
 _OUT_OF_ORDER = " (sinks do not write rows in foreign key dependency order)"
+_SEES_ALL_ROWS = "SELECT has_any_column_privilege($1::oid, 'SELECT') AND NOT row_security_active($1::oid)"
+# A table's size requires no permission. A partitioned table stores its rows in its partitions.
+_HAS_PAGES = """
+SELECT pg_relation_size($1::oid) > 0
+    OR EXISTS (SELECT FROM pg_partition_tree($1::oid) WHERE pg_relation_size(relid) > 0)"""
 
 
 class Rejection(NamedTuple):
@@ -126,10 +131,11 @@ def describe_target(context: SinkContext, db: Connection) -> Target:
     raise PipelineError(f"table {spec.table} of {context.reporter.title} does not exist: complete and run {statement}")
 
 
-def has_visible_rows(db: Connection, target: Target) -> bool:
-    """Return whether a table contains rows. A role that may only insert cannot tell."""
-    is_readable = one(db, "SELECT has_table_privilege($1::oid, 'SELECT')", target.oid)
-    return bool(is_readable) and not replicas.is_empty(db, target)
+def may_have_rows(db: Connection, target: Target) -> bool:
+    """Return whether a table contains rows or, if the role cannot see all of them, has ever stored any."""
+    if one(db, _SEES_ALL_ROWS, target.oid):
+        return not replicas.is_empty(db, target)
+    return bool(one(db, _HAS_PAGES, target.oid))
 
 
 class TopicMicroBatchLoop:
@@ -172,9 +178,11 @@ class TopicMicroBatchLoop:
         return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
 
     def _require_empty_table(self) -> None:
-        if has_visible_rows(self._db, self._target):
+        if may_have_rows(self._db, self._target):
             problem = f"has no checkpoint, and table {self._context.spec.table} already contains rows"
-            advice = 'empty the table, pass key= to upsert, or pass start="earliest" or start="latest" to append to it'
+            advice = (
+                'truncate the table, pass key= to upsert, or pass start="earliest" or start="latest" to append to it'
+            )
             raise PipelineError(f"{self._context.reporter.title} {problem}, which it could duplicate: {advice}")
 
     def run(self, arrivals: Arrivals) -> None:

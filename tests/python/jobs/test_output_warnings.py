@@ -66,6 +66,24 @@ def test_a_renamed_sink_raises_unless_it_has_a_start(cluster: sl.Cluster) -> Non
         assert db("SELECT n FROM copy") == [(1,), (1,)]
 
 
+@pytest.mark.peer
+@pytest.mark.parametrize(
+    "definition",
+    ["(n int)", "(n int) PARTITION BY RANGE (n); CREATE TABLE part PARTITION OF copy DEFAULT"],
+    ids=["plain", "partitioned"],
+)
+def test_a_renamed_sink_raises_without_the_select_permission(cluster: sl.Cluster, definition: str) -> None:
+    with postgres() as server:
+        db = server.database()
+        db(f"CREATE TABLE copy {definition}; REVOKE SELECT ON copy FROM app")
+        cluster.sink("old", "orders", db.url, table="copy").run(until="latest")
+        with pytest.raises(sl.PipelineError, match="table copy already contains rows"):
+            cluster.sink("new", "orders", db.url, table="copy").run(until="latest")
+
+        db("TRUNCATE copy")
+        assert cluster.sink("new", "orders", db.url, table="copy").run(until="latest").written == 1
+
+
 def test_a_pipeline_warns_of_a_deleted_output(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
