@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import warnings
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -44,7 +43,7 @@ def _field_metadata(kind: Kind) -> dict[str, str] | None:
     for path in field.validation_aliases:
         if len(path) > 1:
             problem = f"field {field.name} has the alias path {'.'.join(map(str, path))}, which scans do not support"
-            warnings.warn(f"{problem}: declare the enclosing object and select the path with columns=", stacklevel=1)
+            raise TypeError(f"{problem}: declare the enclosing object and select the path with columns=")
 
     top_level_aliases = [path[0] for path in field.validation_aliases if len(path) == 1]
     names = [*dict.fromkeys([*top_level_aliases, field.alias or field.name, field.name])]

@@ -136,6 +136,23 @@ def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | 
     return terms
 
 
+def is_used_without_cast(duckdb: Any, query: str, path: Name) -> bool:
+    """Return whether a query names a column, or a field within one, and never casts it."""
+    lowered = tuple(part.lower() for part in path)
+    # A query can also reach a field through the struct or list that contains it.
+    prefixes = [lowered[:length] for length in range(1, len(lowered) + 1)]
+    terms: list[Name | str] = ["", "", *(term for term, _ in _terms(duckdb, query, has_text_params=False)), ""]
+
+    is_used = False
+    for index, term in enumerate(terms):
+        if not isinstance(term, tuple) or not any(term[-len(prefix) :] == prefix for prefix in prefixes):
+            continue
+        if terms[index + 1] == "::" or terms[index - 2 : index] in ([("cast",), "("], [("try_cast",), "("]):
+            return False
+        is_used = True
+    return is_used
+
+
 def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
     """Return the scan's columns that match one of these names and contain unparsed ISO 8601 strings."""
     known = {column.lower() for column, content in scan.columns if content in ("field", "path")}

@@ -7,6 +7,7 @@ columns that the checkpoint lists. Within a query, all of a job's tables therefo
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
 
 from strandline._base.clock import monotonic
@@ -14,15 +15,15 @@ from strandline._base.optional import needs
 from strandline._jobs.identity import state_topic_of
 from strandline._jobs.log import last_record
 from strandline._jobs.origins import Lineage, lineage_of, topic_id
-from strandline._sql.tables import JobTable, NotReady
+from strandline._sql.tables import JobTable, NotReady, quoted
 from strandline._strandline import DataDir
-from strandline.errors import JobError, TopicAuthorizationFailedError, UnknownTopicOrPartitionError
+from strandline.errors import InvalidTopicError, JobError, TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 from strandline.scan import _latest as latest
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
-    from strandline._base.clients import Readable
+    from strandline._base.clients import Connected, Readable
     from strandline._sql.syntax import Name
     from strandline._strandline import NativeScan
 
@@ -123,8 +124,48 @@ def is_view(client: Readable, topic: str, known: Collection[str]) -> bool:
     try:
         return str(state_of(client, topic).get("format")).startswith("view-")
     except (TopicAuthorizationFailedError, UnknownTopicOrPartitionError):
-        # A client that reads a job's output may not have access to its checkpoint.
+        # A client that reads a job's output may not have access to its checkpoint: see `reject_hidden_view`.
         return False
+
+
+def reject_hidden_view(client: Readable, scan: NativeScan, known: Collection[str]) -> None:
+    """Raise if a query would read all records of a topic that may store a view whose checkpoint is forbidden.
+
+    A view's topic is compacted, and its keys are JSON objects that repeat fields of the value.
+    """
+    if isinstance(client, DataDir) or scan.formats[0] != "json" or not _is_state_forbidden(client, scan.topic, known):
+        return
+
+    topic = client.topic(scan.topic)
+    with suppress(TopicAuthorizationFailedError):
+        if "compact" not in (topic.configs()["cleanup.policy"].value or ""):
+            return
+    schema = topic.scan(key_format="auto", value_format="auto").schema
+    key_type = schema.field("key").type
+    fields = {name.removeprefix("value.") for name in schema.names}
+    if not all(key_type.field(index).name in fields for index in range(key_type.num_fields)):
+        return
+
+    name = topic.name if topic.name.isidentifier() else quoted(topic.name)
+    raise TopicAuthorizationFailedError(
+        f"topic {topic.name} may contain outdated rows of a view, and this client is not authorized to check that in "
+        f'topic "{state_topic_of(topic.name)}": read latest.{name} for the current rows, or ask for the READ '
+        f"permission on that topic. To read all records, pass the topic as a keyword: t=client.topic({topic.name!r})"
+    )
+
+
+def _is_state_forbidden(client: Connected, job: str, known: Collection[str]) -> bool:
+    try:
+        if state_topic_of(job) in known:
+            state_of(client, job)
+        else:
+            # A broker lists only the permitted topics.
+            client.admin().describe_topics([state_topic_of(job)])
+    except TopicAuthorizationFailedError:
+        return True
+    except (UnknownTopicOrPartitionError, InvalidTopicError):
+        pass
+    return False
 
 
 def state_of(client: Readable, job: str) -> dict[str, Any]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import difflib
+import json
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.optional import needs
@@ -27,6 +28,8 @@ class TopicTable(NamedTuple):
     topic: Topic | DataDirTopic
     # Whether the name selects only the latest record for each key.
     is_latest: bool
+    # Whether the name would refer to a view, if the topic turned out to store one.
+    may_be_view: bool = False
 
 
 class Tables(NamedTuple):
@@ -76,7 +79,7 @@ def resolve(
                     f"DuckDB ignores case, so topics {topics[key].topic.name} and {topic} collide: pass one under "
                     f"another name, as in sql(query, other=client.topic({topic!r}))"
                 )
-            topics[key] = TopicTable(client.topic(topic), is_latest)
+            topics[key] = TopicTable(client.topic(topic), is_latest, may_be_view=not is_latest)
         else:
             unresolved.append(name)
 
@@ -174,11 +177,30 @@ def _check_permission(client: Readable, name: Name, known_topics: Collection[str
             ) from None
 
 
-def check_reported_table(client: Readable, names: Collection[Name], known: Collection[str], error: Exception) -> None:
-    """Raise if a table that DuckDB reports as missing is a forbidden topic. For statements without a syntax tree."""
-    for name in names:
-        if f"Table with name {name[-1]} " in str(error):
+def check_missing_table(
+    duckdb: Any, connection: Any, client: Readable, query: str, candidates: Collection[Name], known: Collection[str]
+) -> None:
+    """Raise if a query without a syntax tree has failed because one of its `candidates` is a forbidden topic."""
+    missing_table = _first_missing_table(duckdb, connection, query)
+    for name in candidates:
+        if name[-1] == missing_table:
             _check_permission(client, name, known)
+
+
+def _first_missing_table(duckdb: Any, connection: Any, query: str) -> str | None:
+    """Bind a query's statements without running them, and return the first table that DuckDB's catalog lacks."""
+    connection.execute("SET errors_as_json = true")
+    for statement in connection.extract_statements(query):
+        try:
+            connection.execute(f"EXPLAIN {statement.query}")
+        except duckdb.CatalogException as error:
+            # The JSON object follows the name of the exception.
+            details = json.loads(str(error)[str(error).index("{") :])
+            if details.get("error_subtype") == "MISSING_ENTRY" and details.get("type") == "Table":
+                return str(details["name"])
+        except duckdb.Error:
+            continue
+    return None
 
 
 def own_name(name: Name) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import warnings
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
@@ -70,6 +69,10 @@ def sql(
     with Display():
         topics = resolved.topics
         tables = resolved.keyword_tables | _scans(topics, start, end, options)
+        for name, topic_table in topics.items():
+            if topic_table.may_be_view:
+                job_tables.reject_hidden_view(client, tables[name]._native, known_topics)
+
         referenced_columns = syntax.column_names(duckdb, query, read)
         references = {name: syntax.references_to(duckdb, query, read, name) for name in tables}
         for key, table in tables.items():
@@ -108,9 +111,9 @@ def sql(
             if advice:
                 raise duckdb.BinderException("\n".join([str(error), *advice])) from None
             raise
-        except duckdb.CatalogException as error:
+        except duckdb.CatalogException:
             if not read.is_exact:
-                names.check_reported_table(client, read.tables, known_topics, error)
+                names.check_missing_table(duckdb, connection, client, query, read.tables, known_topics)
             raise
 
 
@@ -195,10 +198,10 @@ def _scans(
     """Return a scan for each name, with these `ReadOptions`. All end offsets are fixed before any record is read."""
     options = {"key_format": "auto", "value_format": "auto", **(options or {})}
     partitions = options.pop("partitions", None)
-    full_scans = {name: topic.scan(partitions=partitions)._native for name, (topic, _) in topics.items()}
+    full_scans = {name: topic.scan(partitions=partitions)._native for name, (topic, *_) in topics.items()}
 
     scans = {}
-    for name, (topic, is_latest) in topics.items():
+    for name, (topic, is_latest, _) in topics.items():
         records = full_scans[name]
         as_of = None
         if end is not None or (start is not None and not is_latest):
@@ -212,7 +215,9 @@ def _scans(
 
         if is_latest:
             has_end = end not in (None, "latest") and as_of is None
-            records = latest.select(topic, records, as_of, is_whole=True, has_end=has_end)
+            records = latest.select(
+                topic, records, as_of, requires_all_keys=not latest.is_earliest(start), has_end=has_end
+            )
         scans[name] = latest.shaped(topic, records, **options)
     return scans
 
@@ -247,10 +252,12 @@ def _for_duckdb(
     scan: NativeScan, columns: frozenset[str] | None, referenced: Collection[str], references: syntax.TableReferences
 ) -> Any:
     """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
-    from strandline.scan._arrays import alike_names
     from strandline.scan._dataset import DuckDataset
 
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
+    if needed is not scan and reading.is_checked_in_advance(scan):
+        query_columns.RareFields(scan, references).search(scan)
+
     scan, table = reading.held_for_queries(needed)
     # Reading all records may have revealed more fields.
     query_columns.reject_ambiguous(scan, references)
@@ -259,6 +266,5 @@ def _for_duckdb(
         scan = scan.renamed(new_names)
         if isinstance(table, needs("pyarrow", "sql").Table):
             table = table.rename_columns([name for name, _ in scan.columns])
-    for first, other in alike_names(reading.schema(scan)):
-        warnings.warn(f"DuckDB ignores case, so {other} of {scan.topic} refers to the column {first}", stacklevel=4)
+    query_columns.reject_other_case(scan, referenced)
     return DuckDataset(scan) if table is None else table

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql import syntax
+from strandline.errors import InvalidRecordError
+from strandline.scan import _reading as reading
 
 if TYPE_CHECKING:
-    from collections.abc import Collection
+    from collections.abc import Collection, Iterable
 
     from strandline._sql.names import Tables
     from strandline._strandline import NativeScan
@@ -135,11 +138,63 @@ def _record_columns(scan: NativeScan) -> set[str]:
 
 def reject_ambiguous(scan: NativeScan, references: syntax.TableReferences) -> None:
     """Raise if a query uses a name that is both a record column and a field of this scan."""
-    record_columns = _record_columns(scan)
     fields = [name.removeprefix("value.") for name, content in scan.columns if content == "field"]
+    _reject_fields(scan.topic, fields, _record_columns(scan), references)
+
+
+def _reject_fields(
+    topic: str, fields: Iterable[str], record_columns: Collection[str], references: syntax.TableReferences
+) -> None:
     shadowed = [field for field in fields if field.lower() in record_columns]
-    if (problem := ambiguity(scan.topic, shadowed, references)) is not None:
+    if (problem := ambiguity(topic, shadowed, references)) is not None:
         raise ValueError(problem)
+
+
+class RareFields:
+    """Finds an ambiguous name whose field was missing from the sample that a scan's columns were inferred from."""
+
+    def __init__(self, scan: NativeScan, references: syntax.TableReferences) -> None:
+        """Prepare the check. `scan` must still have all of its columns."""
+        self._topic = scan.topic
+        self._references = references
+        self._is_change_log = scan.formats[1] == "debezium"
+        # The record columns that the query names without choosing a meaning.
+        self.bare_columns = [
+            column for column in sorted(_record_columns(scan)) if ambiguity(scan.topic, [column], references)
+        ]
+        if self.bare_columns and not reading.accepts_new_fields(scan):
+            self.bare_columns = []
+
+    def check(self, fields: Iterable[str]) -> None:
+        """Raise if one of these fields makes a name ambiguous."""
+        if self._is_change_log:
+            fields = [field.removeprefix("after.") for field in fields]
+        _reject_fields(self._topic, fields, self.bare_columns, self._references)
+
+    def search(self, scan: NativeScan) -> None:
+        """Check the field names of all records in a scan, without decoding any field."""
+        if not self.bare_columns:
+            return
+
+        reader = scan.untracked().select(self.bare_columns).continued().batches(views=True)
+        reader.keep_quiet()
+        # A malformed value is an error only if the query reads its fields.
+        with suppress(InvalidRecordError):
+            for _ in reader:
+                self.check(reader.left_out)
+
+
+def reject_other_case(scan: NativeScan, referenced: Collection[str]) -> None:
+    """Raise if a query names a field that DuckDB would resolve to another one, whose name differs only in case."""
+    from strandline.scan._arrays import alike_names
+
+    for first, other in alike_names(reading.schema(scan)):
+        is_column = any(name == other for name, _ in scan.columns)
+        name = other if is_column else other.rpartition(".")[2]
+        if name not in referenced:
+            continue
+        advice = f'write "{other}_1"' if is_column else f'read it with columns={{"new_name": "{other}"}}'
+        raise ValueError(f"DuckDB ignores case, so {other} of topic {scan.topic} would refer to {first}: {advice}")
 
 
 def disambiguated(scan: NativeScan, references: syntax.TableReferences) -> NativeScan:

@@ -10,7 +10,6 @@ from strandline._base.progress import Progress
 from strandline._strandline import NativeScan
 from strandline.scan import _commits as commits, _reading as reading
 from strandline.scan._progress import Display
-from strandline.scan._warnings import warn_case_collision
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -284,10 +283,15 @@ class ScanConversions:
         with commits.read_attempt(self._native):
             module = needs("duckdb", "Scan.to_duckdb")
             needs("pyarrow.dataset", "Scan.to_duckdb")
+            from strandline.scan._arrays import alike_names
             from strandline.scan._dataset import DuckDataset
 
             dataset = DuckDataset(reading.for_queries(self._native))
-            warn_case_collision(dataset.schema)
+            for first, other in alike_names(dataset.schema):
+                raise ValueError(
+                    f"DuckDB ignores case, so {other} would refer to the column {first}: rename one with columns= in "
+                    "scan(), or remove a column with drop()"
+                )
             relation: duckdb.DuckDBPyRelation = (connection or module).from_arrow(dataset)
             return relation
 

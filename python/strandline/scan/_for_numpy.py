@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import operator
-import warnings
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
@@ -54,11 +53,10 @@ def _has_registered_schema(scan: NativeScan) -> bool:
     try:
         first = scan.select(value_columns).limit(1).displayed()
     except SchemaRegistryError as error:
-        warnings.warn(
+        error.args = (
             f'could not check {scan.topic} for a registered schema (value_format="binary" skips the check): {error}',
-            stacklevel=4,
         )
-        return False
+        raise
     except (InvalidRecordError, ValueError):
         # Raw bytes can resemble a format without being valid in it.
         return False

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import warnings
 from typing import TYPE_CHECKING, Any
 
 from strandline._strandline import Topic
-from strandline.errors import KafkaError
+from strandline.errors import KafkaError, OffsetOutOfRangeError
 from strandline.scan import _cleared as cleared
 from strandline.scan._progress import Display
 
@@ -16,6 +15,7 @@ if TYPE_CHECKING:
 
 # The scan options that control which records are read, and how. All other options control the columns.
 RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
+_USE_REMAINING = 'pass start="earliest" (--start earliest on the command line) to use the records that remain'
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:
@@ -30,34 +30,45 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
     record_options = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
     records = topic.scan(**record_options)._native
 
-    is_whole = record_options.get("start") in (None, "earliest")
+    requires_all_keys = record_options.get("start") is None
     has_end = record_options.get("end") not in (None, "latest")
     with Display():
-        selected = select(topic, records, as_of, is_whole=is_whole, has_end=has_end)
+        selected = select(topic, records, as_of, requires_all_keys=requires_all_keys, has_end=has_end)
         return shaped(topic, selected, **options)
 
 
 def select(
-    topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, is_whole: bool, has_end: bool
+    topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, requires_all_keys: bool, has_end: bool
 ) -> NativeScan:
-    """Select the latest record per key for a user's read, and warn if keys may be missing.
+    """Select the latest record per key for a user's read.
 
-    Set `is_whole` if the user did not choose a start, and `has_end` if the user chose where `records` ends. Otherwise
-    the selection may include later records, which have replaced those that compaction removed during the search.
+    Set `requires_all_keys` unless the user chose a start, and `has_end` if the user chose where `records` ends.
+    Otherwise the selection may include later records, which have replaced those that compaction removed during the
+    search.
     """
+    if requires_all_keys and (expired := expired_starts(topic, records)):
+        partition = min(expired)
+        raise OffsetOutOfRangeError(
+            f"retention or DeleteRecords has deleted the records of {records.topic}-{partition} before offset "
+            f"{expired[partition]}, so keys may be missing: {_USE_REMAINING}. To keep the last record of each key, "
+            "set cleanup.policy=compact"
+        )
+
     is_open_ended = not has_end
     selected, may_lack_history = records.last_records(as_of, is_open_ended)
-    if is_whole:
-        _warn_of_deleted(topic, records)
-
-    if may_lack_history:
+    if requires_all_keys and may_lack_history:
         cutoff = "end" if as_of is None else "as_of"
-        warnings.warn(
+        raise OffsetOutOfRangeError(
             f"compaction has removed records of topic {records.topic}, so a key that was updated after {cutoff} may "
-            "be missing or have an older value: increase min.compaction.lag.ms to retain more history in the future",
-            stacklevel=3,
+            f"be missing or have an older value: {_USE_REMAINING}. To retain more history, increase "
+            "min.compaction.lag.ms"
         )
     return selected
+
+
+def is_earliest(start: object) -> bool:
+    """Return whether the user passed `start="earliest"`, which asks for whatever records a topic retains."""
+    return isinstance(start, str) and start == "earliest"
 
 
 def at_checkpoint(records: NativeScan) -> NativeScan:
@@ -66,19 +77,17 @@ def at_checkpoint(records: NativeScan) -> NativeScan:
     return selected
 
 
-def _warn_of_deleted(topic: Topic | DataDirTopic, records: NativeScan) -> None:
-    truncated = [(partition, start) for partition, start, _ in records.ranges if start > 0]
-    if truncated and isinstance(topic, Topic):
-        cleared_offsets = cleared.offsets(topic, records)
-        truncated = [(partition, start) for partition, start in truncated if start > cleared_offsets.get(partition, 0)]
+def expired_starts(topic: Topic | DataDirTopic, records: NativeScan) -> dict[int, int]:
+    """Return the log start offset of each partition from which retention may have deleted records.
 
-    if truncated and _may_have_retention(topic):
-        partition, start = truncated[0]
-        warnings.warn(
-            f"retention or DeleteRecords has deleted the records of {records.topic}-{partition} before offset "
-            f"{start}, so keys may be missing: cleanup.policy=compact keeps the last record of each key",
-            stacklevel=4,
-        )
+    `records` must start at the beginning of the log.
+    """
+    starts = {partition: start for partition, start, _ in records.ranges if start > 0}
+    if not starts or not _may_have_retention(topic):
+        return {}
+
+    cleared_offsets = cleared.offsets(topic, records) if isinstance(topic, Topic) else {}
+    return {partition: start for partition, start in starts.items() if start > cleared_offsets.get(partition, 0)}
 
 
 def _may_have_retention(topic: Topic | DataDirTopic) -> bool:

@@ -76,9 +76,19 @@ def fixed(scan: NativeScan) -> NativeScan:
     return scan.widened() if reader.outgrown else scan
 
 
+def accepts_new_fields(scan: NativeScan) -> bool:
+    """Return whether a scan has a column for every value field that it knows of, and other records may have more."""
+    return bool(scan.state()["inferred"] == "fields")
+
+
+def is_checked_in_advance(scan: NativeScan) -> bool:
+    """Return whether a scan is small enough for an extra pass over its records before a query."""
+    return scan.estimated_size() <= _CHECKED_BYTES
+
+
 def for_queries(scan: NativeScan) -> NativeScan:
     """Return the scan for an engine that needs the schema up front. Only small scans have their schema verified."""
-    return fixed(scan) if scan.is_inferred and scan.estimated_size() <= _CHECKED_BYTES else scan
+    return fixed(scan) if scan.is_inferred and is_checked_in_advance(scan) else scan
 
 
 class QueryInput(NamedTuple):
@@ -99,7 +109,7 @@ def held_for_queries(scan: NativeScan) -> QueryInput:
         return QueryInput(scan, TrackedCount(scan))
     if not scan.columns:
         return QueryInput(scan, _placeholder_rows(scan.count()))
-    if not scan.is_inferred or scan.estimated_size() > _CHECKED_BYTES:
+    if not scan.is_inferred or not is_checked_in_advance(scan):
         return QueryInput(scan, None)
 
     arrow = needs("pyarrow", "sql")

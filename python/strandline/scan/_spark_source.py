@@ -21,7 +21,7 @@ from strandline.scan import _reading as reading
 from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
 _SCAN_OPTIONS = ("key_format", "value_format", "errors", "isolation_level")
 _OPTIONS = ("bootstrap_servers", "config", "schema_registry", "topic", "start", "end", "splits", *_SCAN_OPTIONS)
@@ -98,15 +98,51 @@ def _partition_offsets(checkpoint: dict[str, Any]) -> dict[int, int]:
     return {int(key): offset for key, offset in checkpoint.items() if key != "topic_id"}
 
 
+def _paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
+    """Yield the path of each field, including those in structs, lists and maps."""
+    for field in fields:
+        path = prefix + field.name
+        yield path
+
+        data_type = field.type
+        while data_type.num_fields and not pa.types.is_struct(data_type):
+            data_type = data_type.item_type if pa.types.is_map(data_type) else data_type.value_type
+        if data_type.num_fields:
+            yield from _paths(data_type, f"{path}.")
+
+
 class _Reader:
-    def __init__(self, request: _Request, schema: Any) -> None:
+    def __init__(self, request: _Request, schema: Any, *, is_inferred: bool) -> None:
         self.request = request
         self.schema = to_arrow_schema(schema, timezone="UTC")
+        self.is_inferred = is_inferred
+
+    def _batches(self, part: sl.Scan) -> Iterator[pa.RecordBatch]:
+        """Yield a split's batches. Unless the user chose the schema, raise at a field that it lacks."""
+        if not self.is_inferred:
+            yield from part.to_batches()
+            return
+
+        # A field either has a column that Spark's schema lacks, or was omitted because that schema was declared.
+        self._reject_fields(part, set(_paths(part.schema)).difference(_paths(self.schema)))
+        is_declared = self.request.options.get("value_format") == "json"
+        reader = (part._native.continued() if is_declared else part._native).batches(views=False)
+        reader.keep_quiet()
+        for batch in reader:
+            self._reject_fields(part, reader.left_out)
+            yield pa.record_batch(batch)
+
+    def _reject_fields(self, part: sl.Scan, new_fields: Collection[str]) -> None:
+        if new_fields:
+            raise ValueError(
+                f"records in {part.topic} contain fields that appeared after Spark inferred its schema "
+                f"({', '.join(sorted(new_fields)[:10])}): call load() again to include them, or choose the fields "
+                "with .schema(...)"
+            )
 
     def read(self, partition: Any) -> Iterator[pa.RecordBatch]:
         """Yield a split's rows, cast to Spark's schema. Columns that the split does not have are filled with nulls."""
-        part: sl.Scan = partition.value
-        for batch in part.to_batches():
+        for batch in self._batches(partition.value):
             known = set(batch.schema.names)
             columns = [
                 batch[field.name].cast(field.type) if field.name in known else pa.nulls(batch.num_rows, field.type)
@@ -158,6 +194,9 @@ class _StreamReader(_Reader, DataSourceStreamReader):  # type: ignore[misc]
 class TopicDataSource(DataSource):  # type: ignore[misc]
     """The data source behind `spark.read.format("strandline")`."""
 
+    # Spark calls `schema` only if the user has not passed one.
+    _is_inferred = False
+
     @classmethod
     def name(cls) -> str:
         """Return the name of the format."""
@@ -165,16 +204,17 @@ class TopicDataSource(DataSource):  # type: ignore[misc]
 
     def schema(self) -> Any:
         """Return a schema that covers every record currently in the topic."""
+        self._is_inferred = True
         scan = _Request(self.options).scan("earliest", "latest")
         return from_arrow_schema(reading.schema(reading.fixed(scan._native)))
 
     def reader(self, schema: Any) -> Any:
         """Return the reader for `spark.read`."""
-        return _BatchReader(_Request(self.options), schema)
+        return _BatchReader(_Request(self.options), schema, is_inferred=self._is_inferred)
 
     def streamReader(self, schema: Any) -> Any:  # noqa: N802
         """Return the reader for `spark.readStream`."""
         request = _Request(self.options)
         if "end" in request.options:
             raise ValueError("a stream has no end: remove this option, or use spark.read")
-        return _StreamReader(request, schema)
+        return _StreamReader(request, schema, is_inferred=self._is_inferred)

@@ -6,8 +6,6 @@ import warnings
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    import pyarrow
-
     from strandline._strandline import NativeScan
 
 
@@ -21,14 +19,6 @@ def _left_out(topic: str, fields: list[tuple[str, int]]) -> None:
         "schema registry, a new stream uses the latest schema version",
         stacklevel=3,
     )
-
-
-def warn_case_collision(schema: pyarrow.Schema) -> None:
-    """Warn the caller of `Scan.to_duckdb` about column names that differ only in case."""
-    from strandline.scan._arrays import alike_names
-
-    for first, other in alike_names(schema):
-        warnings.warn(f"DuckDB ignores case, so {other} refers to the column {first}: rename or drop one", stacklevel=3)
 
 
 def warn_incomplete_ranges(scan: NativeScan) -> None:

@@ -113,11 +113,13 @@ class View(BaseJob[ViewStatus]):
         Most ``GROUP BY`` queries are incremental without it. The view stops if it detects that the groups are not
         independent.
     every : float, str or timedelta, optional
-        Also run a full refresh at this interval. Use it for time-dependent queries, such as those with `now()`.
-        On a cluster with a manual clock, `now()` follows that clock, and each advance also triggers a refresh.
+        Also run a full refresh at this interval. Defaults to 10 seconds if the query depends on the current time, as
+        with `now()` or a sliding `start`. On a cluster with a manual clock, `now()` follows that clock, and each
+        advance also triggers a refresh.
     start : position, optional
         Where to start reading each topic. A duration such as "7d" is a sliding window. `latest.TOPIC` inputs ignore
-        this option.
+        this option. By default, the view stops if retention has deleted input records. Pass "earliest" to cover only
+        the records that remain.
     params : list or dict, optional
         Values for the query's `?` or `$name` placeholders.
     partitions : int or list of int, optional

@@ -14,7 +14,7 @@ from strandline._sql import hints, job_tables, names, query_columns, syntax
 from strandline._sql.storage_types import carried
 from strandline._sql.tables import NotReady, quoted
 from strandline._strandline import Topic
-from strandline.scan import Scan
+from strandline.scan import Scan, _latest as latest
 from strandline.view._database import Database
 from strandline.view._inputs import AllRecords, Input, LatestRecords
 from strandline.view._results import Result
@@ -38,14 +38,6 @@ _T = TypeVar("_T")
 
 class LacksRecords(Exception):
     """The query cannot be bound, and an input has no records to infer columns from. The message names that input."""
-
-
-class LogStart(NamedTuple):
-    """The first offset that a partition retains."""
-
-    topic: str
-    partition: int
-    offset: int
 
 
 class _TopicRanges(NamedTuple):
@@ -92,11 +84,12 @@ class LiveQuery:
 
         self.known_topics = client.topics(internal=True)
         resolved = names.resolve(duckdb, connection, client, read, spec.tables, self.known_topics, job_tables.find)
+        self._possible_views = {name for name, table in resolved.topics.items() if table.may_be_view}
         used = set(map(names.lowered, read.tables))
         column_names = syntax.column_names(duckdb, spec.text, read)
 
         sources: dict[Name, Source] = {}
-        for name, (topic, is_latest) in resolved.topics.items():
+        for name, (topic, is_latest, _) in resolved.topics.items():
             if not isinstance(topic, Topic):
                 raise TypeError(
                     f"table {name[0]} is a topic in a data directory, which never changes: pass a DataFrame"
@@ -175,17 +168,21 @@ class LiveQuery:
                 ends.update({(topic, partition): end for partition, (_, end) in state_end.ranges.items()})
         return ends
 
-    def lost_offsets(self) -> Iterator[LogStart]:
-        """Yield the log start offset wherever an input's start has been deleted from the log."""
+    def _require_all_records(self) -> None:
+        """Raise if retention has deleted records that the query should cover."""
+        if latest.is_earliest(self.spec.start):
+            return
         for name, table in self.inputs.items():
-            if isinstance(table.source, JobSource):
-                continue
-            for partition, first, _ in self._log_scans[name].ranges:
-                if first > 0 and table.ranges[partition][0] == first:
-                    yield LogStart(table.source.topic.name, partition, first)
+            if (missing := table.source.missing_records(self._log_scans[name])) is not None:
+                raise ValueError(
+                    f"retention or DeleteRecords has deleted {missing}, so the result would be incomplete: pass "
+                    'start="earliest" to cover only the records that remain, or a duration shorter than the '
+                    "retention. For an all-time total, use a pipeline with sl.state"
+                )
 
     def update(self, *, must_load: bool = False) -> None:
         """Read the inputs up to the end offsets seen by the last `poll`."""
+        self._require_all_records()
         for name, table in self.inputs.items():
             table.update(self._log_scans[name], self._wanted_columns, must_load=must_load)
             if not table.was_loaded:
@@ -197,6 +194,8 @@ class LiveQuery:
             names.publish(self.database.connection, name, self.inputs)
             if isinstance(table.source, TopicSource):
                 hints.reject_times_as_text(duckdb, self.spec.text, self.spec.params, [table.source.shape])
+                if name in self._possible_views:
+                    job_tables.reject_hidden_view(self._client, table.source.shape, self.known_topics)
 
     def _define_input(self, name: Name, query: str) -> None:
         if self._definitions.get(name) != query:

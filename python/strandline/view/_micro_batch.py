@@ -14,12 +14,13 @@ from strandline._jobs import topics
 from strandline._jobs.arrivals import POLL_INTERVAL
 from strandline._jobs.registry import by_topic
 from strandline._sql.tables import NotReady
-from strandline.view import _results as results, _warnings as view_warnings
+from strandline.view import _results as results
 from strandline.view._live_query import LacksRecords
 from strandline.view._manual_clock import follow_manual_clock
 from strandline.view._output import ResultTopic
 from strandline.view._pace import Pace
 from strandline.view._refresh import Refresher
+from strandline.view._type_changes import TypeChanges
 
 if TYPE_CHECKING:
     from strandline._jobs.arrivals import Arrivals
@@ -32,6 +33,8 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # How often a view verifies that it still owns its topics, in seconds.
 _OWNERSHIP_CHECK_INTERVAL = 1.0
+# The default of `every` for a query that depends on the current time, in seconds.
+_CLOCK_REFRESH_INTERVAL = 10.0
 
 
 class MicroBatchLoop:
@@ -45,7 +48,10 @@ class MicroBatchLoop:
         self._log = log
         self._query = query
         self._refresher = Refresher(query, context.run_state.fallback_reason)
-        self._pace = Pace(self._spec.every, checks_rarely=not self._spec.by)
+        self._every = self._spec.every
+        if self._every is None and self._depends_on_clock():
+            self._every = _CLOCK_REFRESH_INTERVAL
+        self._pace = Pace(self._every, checks_rarely=not self._spec.by)
         self._manual_clock = follow_manual_clock(context.client, query.database)
         self._housekeeping_at = monotonic()
         self._needs_full_refresh = True
@@ -57,12 +63,17 @@ class MicroBatchLoop:
             # The first checkpoint claims the topic, which allows `delete(outputs=True)` to remove it.
             log.check_compacted(self._spec.name)
         self._state["run"] = context.run_id
-        self._type_changes = view_warnings.TypeChanges(self._state.get("input_types", {}))
+        self._type_changes = TypeChanges(self._state.get("input_types", {}))
 
         log.commit(self._state)
         log.settle_all()
         self._reporter.note_id_saved()
         self._load_topic()
+
+    def _depends_on_clock(self) -> bool:
+        follows_start = any(not table.source.is_keyed for table in self._query.inputs.values())
+        has_sliding_window = follows_start and self._spec.query.has_sliding_start
+        return has_sliding_window or self._refresher.unstable_calls.clock is not None
 
     def _load_topic(self) -> None:
         self._output = ResultTopic(self._spec, self._log)
@@ -145,19 +156,14 @@ class MicroBatchLoop:
     def _refresh(self, started_at: float, *, is_full: bool) -> None:
         """Read new input, and refresh the result: only the changed groups if possible, and otherwise in full."""
         self._query.update()
-        for warning in self._type_changes.detect(self._query):
-            LOG.warning("%s: %s", self._reporter.title, warning)
+        self._type_changes.check(self._query)
 
         if not is_full and self._refresh_groups():
             self._pace.note_micro_batch(started_at, monotonic(), whole_query=None)
             return
 
         query_started_at = monotonic()
-        try:
-            result = self._verified_full_result() if self._needs_full_refresh and self._spec.by else self._query.whole()
-        except duckdb.BinderException as error:
-            # A changed column type is a likely cause, so add those warnings to the error.
-            raise duckdb.BinderException("\n".join([str(error), *self._type_changes.current_warnings])) from None
+        result = self._verified_full_result() if self._needs_full_refresh and self._spec.by else self._query.whole()
         duration = monotonic() - query_started_at
 
         self._write_full_result(result)
@@ -211,6 +217,12 @@ class MicroBatchLoop:
                 raise
             self._fall_back_to_full_refresh("its groups could not be computed", error)
 
+        if (expression := self._refresher.ordering.lost_expression) is not None:
+            raise ValueError(
+                f"it cannot preserve ORDER BY {expression}, which is not a plain column of the result: select that "
+                "value as a column, or write FROM (QUERY) to store the rows without an order"
+            )
+
         encoded = self._encode_result(result)
         self._output.decode(self._state, result)
         changes = self._output.kept_result.changes(encoded)
@@ -245,7 +257,7 @@ class MicroBatchLoop:
 
     def check(self) -> None:
         """Compare the incrementally maintained result with the full query, and correct it if they differ."""
-        if self._spec.by and self._spec.every is not None:
+        if self._spec.by and self._every is not None:
             # The query may depend on the time, which has advanced since the last refresh.
             self._verified_full_result()
             return
@@ -271,7 +283,7 @@ class MicroBatchLoop:
             f"but {difference}. It applies to {self._refresher.grouped_inputs()}. If one of those columns means "
             "something else, give the result's column an alias that only the intended inputs have, such as "
             "c.id AS customer_id with key='customer_id' and by='customer_id'. Omit by= if groups depend on each "
-            "other, or pass every= if the query depends on the current time"
+            "other"
         )
 
     def _commit(self, result: Result, changes: Changes, counter: str) -> None:
@@ -279,8 +291,6 @@ class MicroBatchLoop:
         reporter = self._reporter
         refresher = self._refresher
 
-        for kind, warning in view_warnings.after_refresh(self._spec, self._query, refresher):
-            reporter.log_once(kind, warning)
         if (reporter.status.mode, reporter.status.mode_reason) != (refresher.mode, refresher.reason):
             reporter.report(mode=refresher.mode, mode_reason=refresher.reason)
             self._context.publish_status()

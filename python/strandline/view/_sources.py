@@ -13,7 +13,7 @@ from strandline._jobs.origins import topic_id
 from strandline._jobs.topic_configs import warn_of_skipped_check
 from strandline._schemas import for_scan, plain
 from strandline._sql import query_columns
-from strandline.errors import TopicAuthorizationFailedError
+from strandline.errors import OffsetOutOfRangeError, TopicAuthorizationFailedError
 from strandline.scan import Scan, _formats as formats, _latest as latest, _reading as reading
 
 if TYPE_CHECKING:
@@ -65,6 +65,10 @@ class Source(ABC):
     def since_start(self, log: NativeScan) -> StartedRecords:
         """Return the records at or after the input's start."""
         return StartedRecords(log, None)
+
+    def missing_records(self, log: NativeScan) -> str | None:
+        """Describe the records after the input's start that retention has deleted, if there are any."""
+        return None
 
     def snapshot(self, records: NativeScan) -> NativeScan:
         """Return the records that a keyed input must read to find its current rows."""
@@ -133,7 +137,10 @@ class TopicSource(Source):
         # The topic ID and offsets of a start that is not a time. It is resolved once, because "latest" would keep
         # moving.
         self._first_offsets: _FirstOffsets | None = None
+        # The log start offsets that `missing_records` has last accepted.
+        self._accepted_starts: dict[int, int] = {}
         self.shape: NativeScan
+        self._rare_fields: query_columns.RareFields
         # Whether the types come from the values, rather than from a schema.
         self.is_inferred = False
         # "key" or "value" if that part has only been null so far, so that "auto" could not detect its format.
@@ -154,6 +161,36 @@ class TopicSource(Source):
             self._first_offsets = _FirstOffsets(topic_id(scan), _range_starts(scan))
         return StartedRecords(_from_offsets(log, self._first_offsets), None)
 
+    def missing_records(self, log: NativeScan) -> str | None:
+        """Describe the records after the input's start that retention has deleted, if there are any."""
+        starts = _range_starts(Scan(log))
+        if starts == self._accepted_starts:
+            return None
+
+        if expired := latest.expired_starts(self.topic, log):
+            since = self.since_start(log).since_ms
+            problem = self._missing_offsets(log, expired) if since is None else self._missing_times(since)
+            if problem is not None:
+                return problem
+        self._accepted_starts = starts
+        return None
+
+    def _missing_offsets(self, log: NativeScan, expired: dict[int, int]) -> str | None:
+        first_offsets = self._first_offsets
+        is_same_topic = first_offsets is not None and first_offsets.topic_id == topic_id(Scan(log))
+        wanted_starts = first_offsets.by_partition if first_offsets is not None and is_same_topic else {}
+        for partition, log_start in expired.items():
+            if log_start > wanted_starts.get(partition, 0):
+                return f"the records of {self.topic.name}-{partition} before offset {log_start}"
+        return None
+
+    def _missing_times(self, since: int) -> str | None:
+        try:
+            self.topic.scan(partitions=self.partitions, columns=["offset"], strict=True).since(since)
+        except OffsetOutOfRangeError:
+            return f"records of topic {self.topic.name} that may be newer than its start"
+        return None
+
     def _all_columns(self, records: NativeScan) -> NativeScan:
         scan = partial(latest.shaped, self.topic, records)
         options = self._options
@@ -171,7 +208,10 @@ class TopicSource(Source):
         """Choose the formats and the columns as `sql` does."""
         scan = query_columns.with_headers(self._all_columns(records), self._referenced_columns)
         scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced_columns))
-        self.shape = reading.for_names(query_columns.disambiguated(scan, self._references), wanted)
+        scan = query_columns.disambiguated(scan, self._references)
+        self._rare_fields = query_columns.RareFields(scan, self._references)
+        self.shape = reading.for_names(scan, wanted)
+        query_columns.reject_other_case(self.shape, self._referenced_columns)
         self.is_inferred = scan.is_inferred
 
         key_format, value_format = scan.formats
@@ -195,6 +235,7 @@ class TopicSource(Source):
         if self.shape.is_inferred:
             self.shape = self.shape.over(records, []).widened()
             query_columns.reject_ambiguous(self.shape, self._references)
+            query_columns.reject_other_case(self.shape, self._referenced_columns)
 
     def empty(self) -> pa.Table:
         """Return the chosen columns, without rows."""
@@ -220,6 +261,7 @@ class TopicSource(Source):
         """Yield a row for each record, adding `PARTITION`, `OFFSET` and `TIMESTAMP` unless the input is keyed."""
         if any(self._has_non_null(records, part) for part in self._all_null_parts):
             raise Outgrown
+        self._rare_fields.search(self.shape.over(records, []))
 
         reader = self._with_positions(records).batches(views=False, whole=True)
         for batch in reader:
@@ -240,7 +282,7 @@ class ScanSource(TopicSource):
 
         self._scan = scan
         self._since: int | None = state["times"][0]
-        self._scan_offsets = _FirstOffsets(state["topic_id"], _range_starts(scan))
+        self._first_offsets: _FirstOffsets = _FirstOffsets(state["topic_id"], _range_starts(scan))
 
     def since_start(self, log: NativeScan) -> StartedRecords:
         """Return the records at or after the scan's start."""
@@ -248,7 +290,7 @@ class ScanSource(TopicSource):
             return StartedRecords(log.since(self._since), self._since)
         if self.is_keyed:
             return StartedRecords(log, None)
-        return StartedRecords(_from_offsets(log, self._scan_offsets), None)
+        return StartedRecords(_from_offsets(log, self._first_offsets), None)
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
         return self._scan._native.over(records, [])

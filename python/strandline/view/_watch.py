@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-import warnings
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
@@ -13,7 +12,7 @@ from strandline._sql.tables import NotReady
 from strandline.view._live_query import LacksRecords, LiveQuery
 from strandline.view._pace import Pace
 from strandline.view._sources import JobSource
-from strandline.view._warnings import TypeChanges
+from strandline.view._type_changes import TypeChanges
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -54,8 +53,7 @@ def results_of(client: Connected, spec: QuerySpec, limit: int | None) -> Iterato
             with suppress(LacksRecords, NotReady):
                 if query.poll() or pace.is_whole_due(started_at):
                     query.update()
-                    for warning in type_changes.detect(query):
-                        warnings.warn(warning, stacklevel=1)
+                    type_changes.check(query)
                     query_started_at = monotonic()
                     rows = query.whole().rows.slice(0, limit)
                     pace.note_micro_batch(started_at, monotonic(), monotonic() - query_started_at)

@@ -7,6 +7,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from support.views import put, stepped
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
@@ -106,3 +107,44 @@ def test_a_function_must_choose_its_columns(cluster: sl.Cluster) -> None:
         with pytest.raises(sl.PipelineError, match=r"ambiguous.* columns="):
             received(columns)
     assert received(["value.offset", "offset"]) == {"value.offset": [10, 20], "offset": [0, 1]}
+
+
+@pytest.mark.parametrize("engine", [with_sql, with_view])
+@pytest.mark.parametrize("checked_bytes", [0, 1 << 20], ids=["streamed", "loaded"])
+def test_a_field_outside_the_sample_is_ambiguous(
+    cluster: sl.Cluster, engine: Engine, checked_bytes: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("strandline.scan._reading._CHECKED_BYTES", checked_bytes)
+    with cluster.producer() as producer:
+        producer.send_table("rare", pa.table({"n": range(2000), "other": range(2000)}))
+        producer.send_table("rare", [{"n": -1, "Offset": 5, "tip": 1}])
+        producer.send_table("rare", pa.table({"n": range(2000, 9000)}))
+    assert "Offset" not in cluster.topic("rare").scan(value_format="json").columns
+
+    assert engine(cluster, "SELECT n, partition AS x FROM rare WHERE n < 0") == [0]
+    with pytest.raises(Exception, match=r'ambiguous.*"value.Offset"'):
+        engine(cluster, 'SELECT n, "offset" AS x FROM rare WHERE n < 0')
+    assert engine(cluster, 'SELECT n, "record:offset" AS x FROM rare WHERE n < 0') == [2000]
+
+
+def test_a_field_that_appears_later_stops_a_running_view(cluster: sl.Cluster) -> None:
+    with stepped(cluster.view("last", 'SELECT max("offset") AS x FROM plain')) as view:
+        view.step()
+        put(cluster, "plain", {1: {"offset": 50}})
+        with pytest.raises(ValueError, match="ambiguous"):
+            view.step()
+
+
+@pytest.mark.parametrize("engine", [with_sql, with_view])
+def test_fields_that_differ_only_in_case(cluster: sl.Cluster, engine: Engine) -> None:
+    with cluster.producer() as producer:
+        producer.send_table("twins", [{"n": 1, "id": 2, "ID": 3, "tags": {"env": 4, "Env": 5}}])
+
+    with pytest.raises((ValueError, sl.JobError), match='write "ID_1"'):
+        engine(cluster, "SELECT n, ID AS x FROM twins")
+    with pytest.raises((ValueError, sl.JobError), match=r'columns=.*"tags\.Env"'):
+        engine(cluster, "SELECT n, tags.Env AS x FROM twins")
+
+    assert engine(cluster, "SELECT n, id AS x FROM twins") == [2]
+    assert engine(cluster, 'SELECT n, "ID_1" AS x FROM twins') == [3]
+    assert cluster.sql("FROM twins", columns={"x": "tags.Env"}).fetchall() == [(5,)]

@@ -147,6 +147,36 @@ def test_spark_stream_resumes_from_checkpoint(spark: Any, cluster: sl.Cluster, t
 
 @pytest.mark.timeout(900)
 @pytest.mark.peer
+@pytest.mark.parametrize(("value_format", "late_value"), [("json", {"tip": 7}), ("auto", {"user": {"tip": 7}})])
+def test_spark_stream_raises_at_a_late_field(
+    spark: Any, cluster: sl.Cluster, value_format: str, late_value: dict[str, Any]
+) -> None:
+    topic = cluster.create_topic(f"engines-late-{value_format}", num_partitions=2)
+    options = {"bootstrap_servers": cluster.bootstrap_servers, "value_format": value_format, "start": "earliest"}
+
+    def load(schema: str | None = None) -> Any:
+        reader = spark.readStream.format("strandline").options(**options)
+        return (reader if schema is None else reader.schema(schema)).load(topic.name)
+
+    def row_count(rows: Any) -> int:
+        query = rows.writeStream.format("memory").queryName("late").start()
+        try:
+            query.processAllAvailable()
+        finally:
+            query.stop()
+        return int(spark.table("late").count())
+
+    fill(cluster, topic.name, ROWS[:2])
+    inferred = load()
+    fill(cluster, topic.name, [{"id": 2, **late_value}])
+    with pytest.raises(Exception, match=r"appeared after Spark inferred its schema \((user\.)?tip\)"):
+        row_count(inferred)
+    assert row_count(load()) == 3
+    assert row_count(load("id BIGINT")) == 3
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.peer
 @pytest.mark.parametrize("format", ["parquet", "delta"])
 def test_spark_reads_an_export(spark: Any, cluster: sl.Cluster, tmp_path: Path, format: str) -> None:
     cities = ["São Paulo", "L\u2019Aquila", "दिल्ली", "a/b=c 100%+", None, ""]
@@ -157,5 +187,5 @@ def test_spark_reads_an_export(spark: Any, cluster: sl.Cluster, tmp_path: Path, 
         lake.send({"n": n, "city": cities[n]} for n in numbers)
         lake.run(**options, key="n" if format == "delta" else None, errors="reject")
     found = {row.n: row.city for row in spark.read.format(format).load(str(tmp_path)).collect()}
-    # Parquet stores the empty string as null, and Delta rejects it.
-    assert found == dict(enumerate(cities[:5])) | ({5: None} if format == "parquet" else {})
+    # The empty string is rejected, because it would be read as null.
+    assert found == dict(enumerate(cities[:5]))

@@ -305,8 +305,9 @@ def test_colliding_field_names_are_reported(topic: sl.Topic, producer: sl.Produc
     with pytest.raises(ValueError, match="two fields are named '1'"):
         producer.send_table(topic.name, [{1: "a", "1": "b"}])
     producer.send(topic.name, {"Key": 1}).result()
-    with pytest.warns(UserWarning, match="Key refers to the column key"):
+    with pytest.raises(ValueError, match="Key would refer to the column key"):
         topic.scan(value_format="json").to_duckdb()
+    assert topic.scan(value_format="json").drop("key").to_duckdb().select("Key").fetchall() == [(1,)]
 
 
 @pytest.mark.parametrize(("usual", "rare"), [(None, 5), ([], [1]), ({"a": None}, {"a": True})])

@@ -75,16 +75,21 @@ def test_latest_supports_all_scan_operations(cluster: sl.Cluster, new_topic: Cal
         topic.latest("soon")
 
 
-def test_latest_warns_about_deleted_records(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
+def test_latest_raises_after_retention(cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]) -> None:
     cluster.admin().alter_configs(topic=topic.name, set={"retention.ms": 604_800_000})
     put("1", "2", key="a")
     cluster.admin().delete_records({(topic.name, 0): 1})
-    with pytest.warns(UserWarning, match="before offset 1, so keys may be missing"):
-        assert topic.latest().count() == 1
+    query = f'SELECT count(*) FROM latest."{topic.name}"'
+    for read in (topic.latest, lambda: cluster.sql(query), lambda: cluster.sql(query, start="1h")):
+        with pytest.raises(OffsetOutOfRangeError, match='offset 1, so keys may be missing: pass start="earliest"'):
+            read()
+
+    assert cluster.sql(query, start="earliest").fetchall() == [(1,)]
+    assert topic.latest(start="earliest").count() == 1
     assert topic.latest(start=1).count() == 1
 
 
-def test_latest_does_not_warn_after_pipeline_reset(
+def test_latest_does_not_raise_after_pipeline_reset(
     cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None]
 ) -> None:
     put({"id": "a"})
@@ -97,7 +102,7 @@ def test_latest_does_not_warn_after_pipeline_reset(
     assert cluster.topic(output).earliest_offsets() != [0]
     assert cluster.topic(output).latest().count() == 1
     cluster.admin().delete_records({(output, 0): -1})
-    with pytest.warns(UserWarning, match="keys may be missing"):
+    with pytest.raises(OffsetOutOfRangeError, match="keys may be missing"):
         cluster.topic(output).latest()
 
 
@@ -116,13 +121,14 @@ def test_latest_reports_keys_removed_by_compaction() -> None:
         producer.send(topic, "1", key="c").result()
         cluster.clock.advance("15s")
         assert (topic.scan().count(), topic.latest().count(), topic.latest(cluster.clock.now).count()) == (3, 3, 3)
-        with pytest.warns(UserWarning, match="compaction has removed records of topic prices"):
-            assert topic.latest(moment).count() == 1
+        with pytest.raises(OffsetOutOfRangeError, match="compaction has removed records of topic prices"):
+            topic.latest(moment)
+        assert topic.latest(moment, start="earliest").count() == 1
         with pytest.raises(OffsetOutOfRangeError, match="compaction replaced 1 of the selected records"):
             earlier.to_pyarrow()
 
 
-def test_latest_does_not_warn_with_infinite_retention(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
+def test_latest_does_not_raise_with_infinite_retention(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:
     topic = new_topic(retention_ms=-1)
     with cluster.producer() as producer:
         producer.send_table(topic, [{"id": "a", "n": 1}, {"id": "a", "n": 2}], key="id")

@@ -134,7 +134,7 @@ def test_a_stream_commits_past_a_trailing_aborted_transaction(
     assert topic.scan(sl.committed(topic.name), strict=True).count() == 0
 
 
-def test_latest_warns_if_compaction_may_have_replaced_records_before_its_end() -> None:
+def test_latest_raises_if_compaction_may_have_replaced_records_before_its_end() -> None:
     with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
         topic = cluster.create_topic("prices", cleanup_policy="compact", segment_ms="1m", min_cleanable_dirty_ratio=0)
         for key in ("tea", "rum", "tea", "oil"):
@@ -142,8 +142,9 @@ def test_latest_warns_if_compaction_may_have_replaced_records_before_its_end() -
             cluster.clock.advance("2m")
         end = dt.datetime.fromtimestamp(cluster.clock.timestamp / 1000 - 300, dt.timezone.utc)
 
-        with pytest.warns(UserWarning, match="updated after end may be missing"):
-            assert topic.latest(end=end).to_pyarrow()["key"].to_pylist() == [b"rum"]
+        with pytest.raises(sl.errors.OffsetOutOfRangeError, match="updated after end may be missing"):
+            topic.latest(end=end)
+        assert topic.latest(start="earliest", end=end).to_pyarrow()["key"].to_pylist() == [b"rum"]
 
 
 def test_a_kept_scan_reads_the_log_of_a_stopped_broker(tmp_path: Path) -> None:

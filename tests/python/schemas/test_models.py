@@ -145,12 +145,12 @@ def test_required_field_missing_from_all_records_warns_in_every_api(topic: Subje
     assert source.to_polars(batch_rows=1, **options).height == 3
 
 
-def test_invalid_enum_value_and_alias_path_warn(topic: Subject) -> None:
+def test_invalid_enum_value_warns_and_alias_path_raises(topic: Subject) -> None:
     class Nested(BaseModel):
         city: str | None = Field(None, validation_alias=AliasPath("address", "city"))
 
     topic.send_json({"unitPrice": 1, "packSize": "xl"})
     with pytest.warns(UserWarning, match="pack_size contains a value outside its enum"):
         assert topic.rows("json", schema=Line) == [{"unit_price": 1, "pack_size": "xl"}]
-    with pytest.warns(UserWarning, match=r"alias path address\.city"):
+    with pytest.raises(TypeError, match=r"alias path address\.city"):
         topic.scan("json", schema=Nested)

@@ -30,13 +30,25 @@ def test_row_appears_exactly_when_the_clock_reaches_its_deadline(manual: sl.Clus
         assert view.step() == [({"id": "a"}, {"id": "a"})]
 
 
-def test_view_without_every_waits_for_a_record_as_with_the_system_clock(manual: sl.Cluster) -> None:
+def test_a_view_that_reads_the_clock_is_refreshed_without_every(manual: sl.Cluster) -> None:
     with stepped(manual.view("overdue", OVERDUE, key="id")) as view:
         view.step()
         manual.clock.advance("15m")
-        assert view.step() == []
-        put(manual, "orders", {"b": {"amount": 2}})
         assert view.step() == [({"id": "a"}, {"id": "a"})]
+
+
+def test_a_sliding_window_is_refreshed_without_every(manual: sl.Cluster) -> None:
+    with stepped(manual.view("recent", "SELECT count(*) AS n FROM orders", start="5m")) as view:
+        assert view.step() == [({}, {"n": 1})]
+        manual.clock.advance("6m")
+        assert view.step() == [({}, {"n": 0})]
+
+
+def test_other_views_are_not_refreshed_periodically(manual: sl.Cluster) -> None:
+    with stepped(manual.view("v", "SELECT 'now()' AS today, random() AS x FROM orders", start="2020-01-01")) as view:
+        view.step()
+        manual.clock.advance("15m")
+        assert view.step() == []
 
 
 def test_running_view_notices_an_advance(manual: sl.Cluster) -> None:

@@ -161,21 +161,55 @@ def test_key_in_several_partitions_resolves_like_latest(cluster: sl.Cluster) -> 
         view.checked_step()
 
 
-@pytest.mark.filterwarnings("ignore:retention or DeleteRecords has deleted")
 @pytest.mark.parametrize("table", ["orders", "latest.orders"])
 @pytest.mark.usefixtures("each_storage")
-def test_rows_before_the_log_start_offset_are_removed(
-    cluster: sl.Cluster, table: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_rows_before_the_log_start_offset_are_removed(cluster: sl.Cluster, table: str) -> None:
     put(cluster, "orders", {1: order("a", 5), 2: order("b", 1), 3: order("b", 2)})
     query = f"SELECT customer, sum(amount) AS total FROM {table} GROUP BY ALL"
     with stepped(cluster.view("v", query, key="customer", by="customer")) as view:
         view.checked_step()
-        assert "sl.state" not in caplog.text
+        # The topic has no retention, so the deletion is deliberate.
         cluster.admin().delete_records({("orders", 0): 2})
         assert len(view.checked_step()) == 2
-        assert caplog.text.count("is missing records from orders-0 before offset 2") == 1
-        assert "sl.state" in caplog.text
+
+
+@pytest.mark.parametrize("table", ["orders", "latest.orders"])
+def test_retention_stops_a_view_unless_it_starts_at_earliest(cluster: sl.Cluster, table: str) -> None:
+    cluster.create_topic("orders", retention_ms="7d")
+    put(cluster, "orders", {1: order("a", 5), 2: order("b", 1), 3: order("b", 2)})
+    query = f"SELECT sum(amount) AS total FROM {table}"
+    view = cluster.view("v", query)
+    problem = r'orders-0 before offset 2, .* start="earliest"'
+    with stepped(view) as run:
+        run.step()
+        cluster.admin().delete_records({("orders", 0): 2})
+        with pytest.raises(ValueError, match=problem):
+            run.step()
+
+    with pytest.raises(sl.JobError, match=problem):
+        view.run(until="latest")
+    assert view.to_polars().rows() == [(8,)]
+
+    cluster.view("v", query, start="earliest").run(until="latest")
+    assert view.to_polars().rows() == [(2,)]
+
+
+def test_retention_before_the_start_does_not_stop_a_view(cluster: sl.Cluster) -> None:
+    now = dt.datetime.now(dt.timezone.utc)
+    cluster.create_topic("orders", retention_ms="7d")
+    for days in (6, 4, 1):
+        put(cluster, "orders", {days: order("a", days)}, timestamp=now - dt.timedelta(days=days))
+    cluster.admin().delete_records({("orders", 0): 1})
+
+    def total(start: Any) -> Any:
+        view = cluster.view("v", "SELECT sum(amount) FROM orders", start=start)
+        view.run(until="latest")
+        return view.to_polars().item()
+
+    assert total("2d") == 1
+    assert total(1) == 5
+    with pytest.raises(sl.JobError, match="may be newer than its start"):
+        total("30d")
 
 
 @pytest.mark.usefixtures("each_storage")

@@ -1,4 +1,4 @@
-"""Reading a view behaves like running its query: row order, read options, warnings and read cost."""
+"""Reading a view behaves like running its query: row order, read options, type changes and read cost."""
 
 from typing import Any
 
@@ -32,7 +32,7 @@ def sales(cluster: sl.Cluster) -> None:
         "PIVOT latest.sales ON partition USING sum(amount) GROUP BY shop ORDER BY shop DESC;",
     ],
 )
-def test_readers_get_the_order_of_the_query(cluster: sl.Cluster, query: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_readers_get_the_order_of_the_query(cluster: sl.Cluster, query: str) -> None:
     view = cluster.view("v", query, key="shop")
     with stepped(view) as run:
         run.step()
@@ -41,7 +41,6 @@ def test_readers_get_the_order_of_the_query(cluster: sl.Cluster, query: str, cap
     expected = cluster.sql(query).pl()["shop"].to_list()
     assert view.to_polars()["shop"].to_list() == expected
     assert cluster.sql("SELECT shop FROM views.v LIMIT 2").pl()["shop"].to_list() == expected[:2]
-    assert "ORDER BY" not in caplog.text
 
 
 def test_a_downstream_view_sees_the_order_and_its_changes(cluster: sl.Cluster) -> None:
@@ -52,50 +51,72 @@ def test_a_downstream_view_sees_the_order_and_its_changes(cluster: sl.Cluster) -
         assert leader.step() == [({}, {"shop": "west"})]
 
 
-@pytest.mark.parametrize(
-    ("query", "options", "warning", "count"),
-    [
-        (f"{TOTALS} ORDER BY max(amount)", {}, "does not preserve ORDER BY max(amount)", 1),
-        ("SELECT shop FROM sales WHERE timestamp > ago(INTERVAL 1 DAY)", {}, "current time through ago()", 1),
-        ("SELECT shop FROM sales WHERE timestamp < now()", {"every": "1h"}, "current time", 0),
-        ("SELECT shop FROM sales", {"start": "1h"}, "current time through start='1h'", 1),
-        ("SELECT shop, 'now()' AS today FROM sales", {"start": "2020-01-01"}, "current time", 0),
-    ],
-)
-def test_warnings_about_the_query_are_logged_once(
-    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, query: str, options: Any, warning: str, count: int
-) -> None:
-    with stepped(cluster.view("v", query, key="shop", **options)) as view:
-        view.step()
-        put(cluster, "sales", {"south": {"shop": "south", "amount": 1}})
-        view.step()
-    assert caplog.text.count(warning) == count
+@pytest.mark.parametrize("order", ["max(amount) LIMIT 2", "shop COLLATE nocase LIMIT 2"])
+def test_an_order_that_readers_cannot_apply_raises(cluster: sl.Cluster, order: str) -> None:
+    query = f"{TOTALS} ORDER BY {order}"
+    with pytest.raises(sl.JobError, match=r"cannot preserve ORDER BY .* FROM \(QUERY\)"):
+        cluster.view("v", query, key="shop").run(until="latest")
+    assert cluster.topic("v").scan().count() == 0
+
+    unordered = cluster.view("v", f"FROM ({query})", key="shop")
+    unordered.run(until="latest")
+    assert sorted(unordered.to_polars().rows()) == sorted(cluster.sql(query).fetchall())
 
 
-def test_column_changing_to_text_warns_and_suggested_fix_works(
-    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_column_that_becomes_text_stops_the_view(cluster: sl.Cluster) -> None:
     query = "SELECT max(amount) AS top FROM sales"
-    warning = 'column "amount" of sales changed from numeric to text'
+    problem = 'column "amount" of sales changed from numeric to text'
     restarted = cluster.view("restarted", query)
     restarted.run(until="latest")
     with stepped(cluster.view("running", query)) as running:
         running.step()
         put(cluster, "sales", {"south": {"shop": "south", "amount": "NA"}})
-        running.checked_step()
-    assert f"'running': {warning}" in caplog.text
-    restarted.run(until="latest")
-    assert f"'restarted': {warning}" in caplog.text
-    fixed = cluster.view("running", query, schema={"amount": "int64"}, errors="null")
-    fixed.run(until="latest")
-    assert fixed.to_pandas()["top"].to_list() == [90]
+        with pytest.raises(ValueError, match=problem):
+            running.step()
+
+    for _ in range(2):
+        with pytest.raises(sl.JobError, match=problem):
+            restarted.run(until="latest")
+    assert restarted.to_polars().rows() == [(90,)]
+
+
+@pytest.mark.parametrize(
+    ("column", "options", "top"),
+    [
+        ("TRY_CAST(s.amount AS INT)", {}, 100),
+        ("amount::VARCHAR", {}, "NA"),
+        ("amount", {"schema": {"amount": "int64"}, "errors": "null"}, 100),
+        ("shop", {}, "west"),
+    ],
+)
+def test_a_query_can_handle_a_column_that_becomes_text(
+    cluster: sl.Cluster, column: str, options: Any, top: object
+) -> None:
+    cluster.view("v", "SELECT max(amount) AS top FROM sales").run(until="latest")
+    put(cluster, "sales", {"south": {"amount": "NA"}, "west": {"amount": 100}})
+
+    view = cluster.view("v", f"SELECT max({column}) AS top FROM (FROM sales) s", **options)
+    view.run(until="latest")
+    assert view.to_polars().rows() == [(top,)]
+
+
+def test_text_from_an_upstream_view_stops_the_view(cluster: sl.Cluster) -> None:
+    upstream = cluster.view("up", "FROM latest.sales", key="shop")
+    view = cluster.view("v", "SELECT max(amount) AS top FROM views.up")
+    upstream.run(until="latest")
+    view.run(until="latest")
+
+    put(cluster, "sales", {"south": {"shop": "south", "amount": "NA"}})
+    upstream.run(until="latest")
+    with pytest.raises(sl.JobError, match="changed from numeric to text"):
+        view.run(until="latest")
 
 
 def test_a_column_recovers_its_type_when_the_bad_value_is_replaced(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_inputs, "_REINFERENCE_REST", 0)
-    with stepped(cluster.view("v", "SELECT max(amount) AS top FROM latest.sales")) as view:
+    with stepped(cluster.view("v", "SELECT max(COLUMNS('^amo')) AS top FROM latest.sales")) as view:
         view.step()
         put(cluster, "sales", {"west": {"amount": "NA"}})
         assert view.step() == [({}, {"top": "NA"})]
@@ -104,14 +125,20 @@ def test_a_column_recovers_its_type_when_the_bad_value_is_replaced(
 
 
 @pytest.mark.parametrize(
-    ("value", "cause"), [({"day": ""}, "changed from temporal to text"), ("ping", "offset 1 of days-0")]
+    ("value", "error", "cause"),
+    [
+        ({"day": ""}, ValueError, "changed from temporal to text"),
+        ("ping", duckdb.BinderException, "offset 1 of days-0"),
+    ],
 )
-def test_a_record_that_breaks_the_query_is_explained(cluster: sl.Cluster, value: Any, cause: str) -> None:
+def test_a_record_that_breaks_the_query_is_explained(
+    cluster: sl.Cluster, value: Any, error: type[Exception], cause: str
+) -> None:
     put(cluster, "days", {1: {"day": "2026-01-02"}})
     with stepped(cluster.view("v", "SELECT max(year(day)) FROM days", parse_dates=True)) as view:
         view.step()
         put(cluster, "days", {2: value})
-        with pytest.raises(duckdb.BinderException, match=cause):
+        with pytest.raises(error, match=cause):
             view.step()
 
 
