@@ -7,6 +7,8 @@ theme:
 extra_css: [site.css]
 plugins:
   - search
+  # Includes the repository's changelog, because a page cannot link to a file outside `docs`.
+  - include-markdown
   - mkdocstrings:
       handlers:
         python:
@@ -153,7 +155,6 @@ nav:
       - strandline.explore: reference/python/explore.md
       - strandline.prometheus: reference/python/prometheus.md
       - strandline.opentelemetry: reference/python/opentelemetry.md
-      - reference/python/aliases.md
       - Classes:
           - Admin: reference/python/admin.md
           - AsyncAdmin: reference/python/async-admin.md
@@ -214,4 +215,5 @@ nav:
       - development/running-benchmarks.md
       - development/capacities.md
       - development/releases.md
+      - Changelog: development/changelog.md
       - development/development.md

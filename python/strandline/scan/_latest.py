@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 # The scan options that control which records are read, and how. All other options control the columns.
-RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
+RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "read_to_end", "strict", "check_crcs")
 _USE_REMAINING = 'pass start="earliest" (--start earliest on the command line) to use the records that remain'
 
 
