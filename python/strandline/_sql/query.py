@@ -255,8 +255,13 @@ def _for_duckdb(
     from strandline.scan._dataset import DuckDataset
 
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
-    if needed is not scan and reading.is_checked_in_advance(scan):
-        query_columns.RareFields(scan, references).search(scan)
+    rare_fields = query_columns.RareFields(scan, references)
+    final_check = None
+    if rare_fields.is_possible and not reading.is_checked_in_advance(scan):
+        # Search a large scan last, so that a query with a LIMIT can still finish early.
+        final_check = rare_fields.search
+    elif needed is not scan:
+        rare_fields.search(scan)
 
     scan, table = reading.held_for_queries(needed)
     # Reading all records may have revealed more fields.
@@ -267,4 +272,4 @@ def _for_duckdb(
         if isinstance(table, needs("pyarrow", "sql").Table):
             table = table.rename_columns([name for name, _ in scan.columns])
     query_columns.reject_other_case(scan, referenced)
-    return DuckDataset(scan) if table is None else table
+    return DuckDataset(scan, final_check) if table is None else table

@@ -159,29 +159,23 @@ class RareFields:
         self._references = references
         self._is_change_log = scan.formats[1] == "debezium"
         # The record columns that the query names without choosing a meaning.
-        self.bare_columns = [
-            column for column in sorted(_record_columns(scan)) if ambiguity(scan.topic, [column], references)
-        ]
-        if self.bare_columns and not reading.accepts_new_fields(scan):
-            self.bare_columns = []
-
-    def check(self, fields: Iterable[str]) -> None:
-        """Raise if one of these fields makes a name ambiguous."""
-        if self._is_change_log:
-            fields = [field.removeprefix("after.") for field in fields]
-        _reject_fields(self._topic, fields, self.bare_columns, self._references)
+        self._bare_columns = [name for name in _record_columns(scan) if ambiguity(scan.topic, [name], references)]
+        self.is_possible = bool(self._bare_columns) and reading.accepts_new_fields(scan)
 
     def search(self, scan: NativeScan) -> None:
         """Check the field names of all records in a scan, without decoding any field."""
-        if not self.bare_columns:
+        if not self.is_possible:
             return
 
-        reader = scan.untracked().select(self.bare_columns).continued().batches(views=True)
+        reader = scan.untracked().select(self._bare_columns).continued().batches(views=True)
         reader.keep_quiet()
         # A malformed value is an error only if the query reads its fields.
         with suppress(InvalidRecordError):
             for _ in reader:
-                self.check(reader.left_out)
+                fields = reader.left_out
+                if self._is_change_log:
+                    fields = [field.removeprefix("after.") for field in fields]
+                _reject_fields(self._topic, fields, self._bare_columns, self._references)
 
 
 def reject_other_case(scan: NativeScan, referenced: Collection[str]) -> None:

@@ -114,14 +114,14 @@ class _Reader:
 
     def _batches(self, part: sl.Scan) -> Iterator[pa.RecordBatch]:
         """Yield a split's batches. Unless the user chose the schema, raise at a field that it lacks."""
-        if not self.is_inferred:
+        if self.is_inferred:
+            self._reject_fields(part, set(_paths(part.schema)).difference(_paths(self.schema)))
+        if not self.is_inferred or self.request.options.get("value_format") != "json":
             yield from part.to_batches()
             return
 
-        # A field either has a column that Spark's schema lacks, or was omitted because that schema was declared.
-        self._reject_fields(part, set(_paths(part.schema)).difference(_paths(self.schema)))
-        is_declared = self.request.options.get("value_format") == "json"
-        reader = (part._native.continued() if is_declared else part._native).batches(views=False)
+        # This scan declares Spark's schema, so it has no column for a new field.
+        reader = part._native.continued().batches(views=False)
         reader.keep_quiet()
         for batch in reader:
             self._reject_fields(part, reader.left_out)

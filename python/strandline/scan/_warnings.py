@@ -1,4 +1,4 @@
-"""Warnings about a scan's columns and ranges."""
+"""Warnings about a scan's ranges."""
 
 from __future__ import annotations
 
