@@ -69,9 +69,9 @@ def sql(
     with Display():
         topics = resolved.topics
         tables = resolved.keyword_tables | _scans(topics, start, end, options)
-        for name, topic_table in topics.items():
+        for key, topic_table in topics.items():
             if topic_table.may_be_view:
-                job_tables.reject_hidden_view(client, tables[name]._native, known_topics)
+                job_tables.reject_hidden_view(client, tables[key]._native, known_topics)
 
         referenced_columns = syntax.column_names(duckdb, query, read)
         references = {name: syntax.references_to(duckdb, query, read, name) for name in tables}
