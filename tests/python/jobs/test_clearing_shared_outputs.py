@@ -34,7 +34,7 @@ def append(table: Lake, numbers: list[int]) -> None:
 
 def export_row(table: Lake, number: int) -> None:
     table.send([number])
-    table.run()
+    table.run(start="earliest")
 
 
 def clear(job: Any, caplog: pytest.LogCaptureFixture) -> str:

@@ -6,6 +6,7 @@ Ray probes the network at startup, so its read tasks are run directly, without s
 import importlib.util
 import json
 import pickle
+import signal
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -104,7 +105,10 @@ def spark(needs: Callable[[str], None]) -> Iterator[Any]:
         patch.setenv("LC_ALL", "C.UTF-8")
         builder = SparkSession.builder.master("local[2]").config(map=DELTA_CONFIGS).config("spark.ui.enabled", "false")
         builder = builder.config("spark.driver.extraJavaOptions", " ".join(SHORT_JVM))
+        interrupt_handler = signal.getsignal(signal.SIGINT)
         with builder.config("spark.driver.host", "127.0.0.1").getOrCreate() as session:
+            # Spark installs its own handler, and never removes it.
+            signal.signal(signal.SIGINT, interrupt_handler)
             yield session
 
 

@@ -92,14 +92,16 @@ def start_latest(faults: Faults, pool: ThreadPoolExecutor, client: sl.Client) ->
 def check_fresh_reads(faults: Faults, topic: sl.Topic, model: TopicModel) -> None:
     model.check(rows_of(topic.scan(columns=COLUMNS, strict=True).to_pyarrow().to_pylist()), model.rows())
 
-    warned: list[str] = []
-    with recorded_warnings(warned):
-        latest = topic.latest(columns=COLUMNS).to_pyarrow()
+    options: dict[str, Any] = {}
+    if any(model.log_starts):
+        options["start"] = "earliest"
+        with pytest.raises(sl.errors.OffsetOutOfRangeError, match="keys may be missing"):
+            topic.latest()
+    latest = topic.latest(columns=COLUMNS, **options).to_pyarrow()
     assert set(rows_of(latest.to_pylist())) == model.latest()
-    assert bool(warned) == any(model.log_starts), warned
 
     for since in (1, pick_time(faults, model)):
-        warned = []
+        warned: list[str] = []
         with recorded_warnings(warned):
             recent = topic.scan(columns=COLUMNS).since(since).to_pyarrow()
         model.check(rows_of(recent.to_pylist()), model.rows(since))

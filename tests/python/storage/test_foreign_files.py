@@ -182,7 +182,7 @@ def export(root: Path, decoys: Decoys) -> None:
         numbers = ["2024", "1700000000", "20240115123000", "0000000099", "0000000001-notes"]
         decoys.plant(root, [f"{lake.name}-{number}.parquet" for number in numbers])
         lake.send(range(4))
-        lake.run()
+        lake.run(start="earliest")
 
         # Copies of an exported file have valid contents, so only their paths show that they are the user's.
         exported = root / f"{lake.name}-0000000001.parquet"
