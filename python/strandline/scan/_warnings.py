@@ -1,4 +1,4 @@
-"""Warnings about a scan's columns and ranges."""
+"""Warnings about a scan's ranges."""
 
 from __future__ import annotations
 
@@ -6,17 +6,7 @@ import warnings
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    import pyarrow
-
     from strandline._strandline import NativeScan
-
-
-def warn_case_collision(schema: pyarrow.Schema) -> None:
-    """Warn the caller of `Scan.to_duckdb` about column names that differ only in case."""
-    from strandline.scan._arrays import alike_names
-
-    for first, other in alike_names(schema):
-        warnings.warn(f"DuckDB ignores case, so {other} refers to the column {first}: rename or drop one", stacklevel=3)
 
 
 def warn_incomplete_ranges(scan: NativeScan) -> None:
