@@ -704,6 +704,7 @@ class _Connected:
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         keep_key: bool = True,
         tombstones: str | Mapping[str, str] | None = None,
+        timestamp: str | Mapping[str, str] | None = None,
         value_format: Literal["json", "json-schema", "avro", "protobuf"] | None = None,
         output_schema: Schema | Mapping[str, Schema] | None = None,
         window: Duration | Sessions | None = None,
@@ -739,6 +740,9 @@ class _Connected:
         tombstones : str or dict of str to str, optional
             A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the
             column per result.
+        timestamp : str or dict of str to str, optional
+            The result column to use as the record timestamp, such as "window_start". The column stays in the
+            value. Use a dict to set it per topic. By default, records are timestamped when they are written.
         value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             The output encoding. Without `output_schema`, the default is "json".
         output_schema : Schema or dict of str to Schema, optional

@@ -21,6 +21,7 @@ from __future__ import annotations
 import copy
 from collections.abc import Mapping
 from contextlib import closing, suppress
+from dataclasses import replace
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
@@ -80,6 +81,8 @@ def rows(
     unit: Literal["s", "ms", "us", "ns"] | None = None,
     before: Duration = "0s",
     after: Duration = "0s",
+    previous: int = 0,
+    by: str | list[str] | None = None,
     partitions: Numbers | None = None,
     columns: Sequence[str] | dict[str, str] | None = None,
     key_format: KeyReading = "binary",
@@ -106,6 +109,12 @@ def rows(
         The lookback margin. With "5m", the query also receives rows from the five minutes before its windows.
     after : float, str or timedelta, default "0s"
         The lookahead margin. With "5m", the query also receives rows from the five minutes after its windows.
+    previous : int, default 0
+        The query also receives each key's last `previous` earlier rows, however old they are: 1 for an as-of join, or
+        19 for a 20-row moving average. The column `is_previous` marks them. Even without a window, the pipeline then
+        processes rows in event time order, and a continuous run requires `lateness`.
+    by : str or list of str, optional
+        The columns that form the key for `previous`. By default, all rows share one key.
     partitions : list of int, optional
         The partitions to read. The default is all of them.
     columns : list of str, or dict of str to str, optional
@@ -129,6 +138,16 @@ def rows(
     -------
     Rows
         A value for a pipeline's `inputs`.
+
+    Examples
+    --------
+    >>> import pyarrow as pa, strandline as sl
+    >>> ticks = sl.rows("ticks", time="ts", previous=1, by="symbol")
+    >>> query = '''SELECT price - lag(price) OVER (PARTITION BY symbol ORDER BY ts) AS change
+    ...            FROM ticks QUALIFY NOT is_previous ORDER BY ts'''
+    >>> frame = pa.table({"ts": [1, 2, 3], "symbol": ["a", "b", "a"], "price": [5, 9, 7]})
+    >>> sl.Pipeline(None, "changes", query, inputs=ticks).apply({"ticks": frame}, frame="pyarrow").to_pydict()
+    {'change': [None, None, 2]}
     """
     topic = convert.topic("topic", topic)
     if unit not in (None, "s", "ms", "us", "ns"):
@@ -147,7 +166,24 @@ def rows(
     )
     is_record_time = time == "record:timestamp"
     time = "timestamp" if is_record_time else time
-    return Rows(topic, time, millis("before", before), millis("after", after), options, unit, is_record_time)
+    source = Rows(topic, time, millis("before", before), millis("after", after), options, unit, is_record_time)
+    return _with_previous(source, previous, by)
+
+
+def _with_previous(source: Rows, previous: int, by: str | list[str] | None) -> Rows:
+    if isinstance(previous, bool) or not hasattr(previous, "__index__"):
+        message = f"previous is {previous!r}: it must be a number of rows (for a duration, use before=)"
+        raise TypeError(message)
+    if previous < 0:
+        message = f"previous is {previous}: it must not be negative"
+        raise ValueError(message)
+    if by is not None and not previous:
+        message = f"by is {by!r}, but previous is 0: set previous= to the number of earlier rows per key"
+        raise ValueError(message)
+    if previous and source.before:
+        message = "previous cannot be combined with before: add the topic as a second input for one of them"
+        raise ValueError(message)
+    return replace(source, previous=int(previous), by=[] if by is None else _column_names("by", by))
 
 
 @older_names(value="value_format")
@@ -358,6 +394,9 @@ class Pipeline(BaseJob[PipelineStatus]):
     tombstones : str or dict of str to str, optional
         A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the column per
         result.
+    timestamp : str or dict of str to str, optional
+        The result column to use as the record timestamp, such as "window_start". The column stays in the value. Use a
+        dict to set it per topic. By default, records are timestamped when they are written.
     value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
         The output encoding. Without `output_schema`, the default is "json".
     output_schema : Schema or dict of str to Schema, optional
@@ -401,6 +440,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         key: str | list[str] | Mapping[str, str | list[str]] | None = None,
         keep_key: bool = True,
         tombstones: str | Mapping[str, str] | None = None,
+        timestamp: str | Mapping[str, str] | None = None,
         value_format: ValueFormat | None = None,
         output_schema: Schema | Mapping[str, Schema] | None = None,
         window: Duration | Sessions | None = None,
@@ -417,6 +457,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         from strandline.pipeline._query import Query, to_table
 
         sources = _inputs_by_name(inputs)
+        has_previous = any(isinstance(source, Rows) and source.previous for source in sources.values())
         self._spec = Spec(
             name=name,
             query=dict(query) if isinstance(query, Mapping) else query,
@@ -425,14 +466,15 @@ class Pipeline(BaseJob[PipelineStatus]):
             states={name: source for name, source in sources.items() if isinstance(source, State)},
             frames={name: to_table(source, f"input {name!r}") for name, source in sources.items() if _is_frame(source)},
             tombstones=tombstones,
+            timestamp=dict(timestamp) if isinstance(timestamp, Mapping) else timestamp,
             output=None if output is None else convert.topic("output", output),
             key=key,
             keep_key=keep_key,
             value_format=value_format,
             output_schema=output_schema,
-            **windows_of_arguments(window, every, zone),
+            **windows_of_arguments(window, every, zone, has_previous=has_previous),
             lateness=0 if lateness is None else millis("lateness", lateness),
-            accepts_any_order=window is not None and lateness is None,
+            accepts_any_order=(window is not None or has_previous) and lateness is None,
             idle=None if idle is None else millis("idle", idle),
             start="earliest" if start is None else start,
             has_explicit_start=start is not None,

@@ -1,8 +1,8 @@
 """Persists `KeyedRows` in compacted changelog topics.
 
-A `state` input uses `NAME-state-INPUT`, and the ends of sessions split by `longest` use `NAME-sessions`. Each record
-has the row's encoded key and a JSON value. The checkpoint stores the first valid offset of each changelog, so a reset
-empties all changelogs in one commit, whether or not their records are deleted.
+A `state` input and an input with `previous=` use `NAME-state-INPUT`, and the ends of sessions split by `longest` use
+`NAME-sessions`. Each record has the row's encoded key and a JSON value. The checkpoint stores the first valid offset of
+each changelog, so a reset empties all changelogs in one commit, whether or not their records are deleted.
 """
 
 from __future__ import annotations
@@ -140,12 +140,17 @@ def _key_description(state: State) -> list[str]:
 def load_changelogs(
     writer: MicroBatchWriter, state_store: StateStore, windows: Windows, saved: dict[str, Any]
 ) -> dict[str, Changelog]:
-    """Load the rows of each `state` input and the split points of sessions. Return the changelogs by topic."""
+    """Load the `state` inputs, the previous rows and the split points of sessions. Return the changelogs by topic."""
     spec = writer.spec
     changelogs = {}
     for name, state in spec.states.items():
         topic = spec.topic_of_state(name)
         changelogs[topic] = Changelog(writer, topic, state_store.rows[name], _key_description(state), saved.get(topic))
+
+    for name, previous in windows.previous_rows.items():
+        topic = spec.topic_of_state(name)
+        changelogs[topic] = Changelog(writer, topic, previous.records, ["previous rows"], saved.get(topic))
+        previous.load()
 
     if isinstance(windows, SessionWindows) and windows.rule.longest is not None:
         topic = f"{spec.name}-sessions"

@@ -8,6 +8,7 @@ import json
 import warnings
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -37,6 +38,11 @@ _ACCUMULATED_BYTES = 16 << 20
 # The maximum number of extra state rows that `check_hidden` passes to the query.
 _HIDDEN_ROWS = 100_000
 _ONLY_OWN_KEYS = "when every input has the state's key columns, each call receives only the state rows for its own keys"
+_SKIP_ADVICE = "If that is intended, pass check=False to run or start, or --no-check to strandline run"
+_PREVIOUS_ADVICE = (
+    "omit the earlier rows from the result (QUALIFY NOT is_previous in SQL), use at most previous= earlier rows per "
+    "by= key, and aggregate only by window_start, with a window"
+)
 _UNSORTABLE = (
     pa.types.is_nested,
     pa.types.is_float16,
@@ -140,6 +146,8 @@ def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Ta
 def _batching_advice(spec: Spec) -> str:
     if spec.states:
         return f"each result must take the state into account, and {_ONLY_OWN_KEYS}"
+    if spec.previous_inputs:
+        return _PREVIOUS_ADVICE
     if spec.window:
         return "group by window_start"
     return "aggregates need a window, and lag or a running total needs sl.state"
@@ -240,6 +248,7 @@ class BatchingCheck:
         # The largest row count per input that passed `check_hidden`.
         self._passed_with_hidden = Counter[str](function_state.get("hidden", {}))
         self._earlier: Call | None = None
+        self._has_checked_empty_call = False
 
         # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
         is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
@@ -258,7 +267,10 @@ class BatchingCheck:
         Calls without results are skipped. `run` runs the query, given a call and the rows of each state.
         """
         spec = self.query.spec
-        if self._passed_row_count >= CHECKED_ROWS or not results or not self._may_rerun_query:
+        if not results or not self._may_rerun_query:
+            return
+        self._check_without_new_rows(call, run)
+        if self._passed_row_count >= CHECKED_ROWS or not self._may_rerun_query:
             return
 
         # The first calls of an unwindowed query may be too small to split, so SQL is checked on accumulated rows.
@@ -281,6 +293,30 @@ class BatchingCheck:
 
         self._passed_row_count = checked_call.count
         self._verify(compare)
+
+    def _check_without_new_rows(self, call: Call, run: Callable[[Call, Tables], Tables]) -> None:
+        """Raise if the query returns rows without any new input, as an ungrouped aggregate does.
+
+        This covers the first calls of a query while they are too small to split.
+        """
+        spec = self.query.spec
+        is_unsplittable = spec.grid is None and spec.sql is not None and call.count == 1
+        is_due = not self._passed_row_count and (is_unsplittable or any(call.previous.values()))
+        if not is_due or self._has_checked_empty_call or spec.states or self.query.wants_windows:
+            return
+
+        self._has_checked_empty_call = True
+        try:
+            results = run(replace(call, rows={name: [] for name in call.rows}), {})
+        except Exception:  # a real call always has new rows, so the query may require them
+            return
+        if any(table.topic in results for table in spec.tables.values()):
+            return
+        if any(table.num_rows for table in results.values()):
+            problem = f"the query of pipeline {spec.name!r} returns rows for a batch without new rows"
+            raise PipelineError(
+                f"{problem}, so its output would depend on timing: {_batching_advice(spec)}. {_SKIP_ADVICE}"
+            )
 
     def _accumulate(self, call: Call) -> Call:
         """Prepend the rows of earlier small calls, because an aggregate cannot be detected in calls of a single row."""
@@ -329,18 +365,17 @@ class BatchingCheck:
 
     def _verify(self, compare: Callable[[], str | None]) -> None:
         """Run a comparison, and raise if it finds different results."""
-        advice = "If that is intended, pass check=False to run or start, or --no-check to strandline run"
         try:
             problem = compare()
         except Warning:
             raise
         except Exception as error:  # this does not show that the real call's result is wrong
             message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
-            warnings.warn(f"{message}. {advice}", stacklevel=1)
+            warnings.warn(f"{message}. {_SKIP_ADVICE}", stacklevel=1)
             self._may_rerun_query = False
             return
         if problem is not None:
-            raise PipelineError(f"{problem}. {advice}")
+            raise PipelineError(f"{problem}. {_SKIP_ADVICE}")
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:
@@ -374,4 +409,4 @@ def _sampled(spec: Spec, call: Call) -> Call:
             return table[: table.num_rows // stride + 1]
         return table.take(row_numbers(len(table))[::stride])
 
-    return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)
+    return replace(call, rows={name: [some(table) for table in tables] for name, tables in call.rows.items()})

@@ -9,20 +9,17 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.times import is_text, is_time, looks_like_seconds, millis_of, parse_times
 from strandline._sql import query_columns
 from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
+from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._sql import references_to
-from strandline.pipeline._times import is_text, is_time, millis_of, parse_times
 
 if TYPE_CHECKING:
     from strandline.pipeline._specs import Rows, Spec
-
-# Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
-_SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
 def _resolve_column(table: pa.Table, column: str) -> str | None:
@@ -105,7 +102,22 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
     ):
         new_names = query_columns.record_names(references_to(name, spec.statements))
         table = table.rename_columns([new_names.get(column, column) for column in table.column_names])
+
+    if spec.previous_inputs:
+        _check_columns_for_previous(spec, name, table, lacks_fields)
     return table
+
+
+def _check_columns_for_previous(spec: Spec, name: str, table: pa.Table, lacks_fields: bool) -> None:
+    """Raise if an input lacks one of its `by` columns, or has a field with the name of the marker column."""
+    if spec.marks_previous_rows and IS_PREVIOUS in table.column_names:
+        problem = f"input {name!r} has a field {IS_PREVIOUS}, which is also the column that marks previous rows"
+        raise PipelineError(f"{problem}: omit or rename the field with columns=")
+
+    for column in spec.rows[name].by if name in spec.rows and not lacks_fields else []:
+        if at_path(table, column) is None:
+            known = ", ".join(visible(table).column_names)
+            raise PipelineError(f"input {name!r} has no column {column!r} for by=: its columns are {known}")
 
 
 def _with_session_key(name: str, table: pa.Table, sources: list[str], lacks_fields: bool) -> pa.Table:
@@ -169,24 +181,13 @@ def _times(name: str, table: pa.Table, column: str | None, unit: str | None, tex
     if column is None:
         return pa.nulls(table.num_rows, pa.int64())
     times = millis_of(table[column], unit)
-    if (
-        unit is None
-        and (pc.max(times).as_py() or 0) in _SECONDS
-        and _has_numbers(table[column] if texts is None else texts)
-    ):
+    if unit is None and looks_like_seconds(table[column] if texts is None else texts, times):
         message = (
             f"column {column!r} of input {name!r} contains 10-digit timestamps, which would be read as milliseconds "
             "and fall in 1970"
         )
         raise PipelineError(f'{message}: pass unit="s" to read them as seconds, or unit="ms" if that is intended')
     return times
-
-
-def _has_numbers(times: Any) -> bool:
-    """Return whether a time column contains numbers, which have no unit of their own."""
-    if is_text(times.type):
-        return bool(pc.any(pc.match_substring_regex(times.cast(pa.large_string()), r"^[\d.]{10,}$")).as_py())
-    return not pa.types.is_temporal(times.type)
 
 
 def _reject_ambiguous_names(spec: Spec, name: str, columns: list[str]) -> None:
@@ -196,7 +197,8 @@ def _reject_ambiguous_names(spec: Spec, name: str, columns: list[str]) -> None:
     windowed = spec.rows.get(name) if spec.window is not None else None
 
     sql = spec.sql if selection is None else None
-    if windowed is not None and spec.sessions is None and sql is not None and "window_end" in columns:
+    has_fixed_windows = windowed is not None and spec.sessions is None and not spec.has_implicit_window
+    if windowed is not None and has_fixed_windows and sql is not None and "window_end" in columns:
         is_used = "window_end" in references_to(name, spec.statements).columns
         if is_used and windowed.time_source != "window_end" and not sql.reads_windows:
             problem = f"the column window_end of input {name!r} is a field, not the end of its window"

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.times import is_text
 from strandline._sending.frames import written
 from strandline._strandline import _join_types
 from strandline.pipeline._specs import RECORD_COLUMNS
-from strandline.pipeline._times import is_text
 from strandline.scan._arrays import parts_of
 
 if TYPE_CHECKING:

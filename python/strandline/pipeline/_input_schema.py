@@ -146,7 +146,7 @@ class InputSchema:
         named = {*(selection or {}).values(), *self.spec.session_sources(self.name)}
         if isinstance(self.input, Rows):
             main_column = self.input.time_source
-            named.add(main_column)
+            named |= {main_column, *(self.input.by if selection is None else ())}
         else:
             main_column = source_of(self.input.options, self.input.key)
         if selection is None:

@@ -15,11 +15,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, empty_table, integer
+from strandline._base.times import cast
 from strandline.pipeline._fields import concat
 from strandline.pipeline._keyed import KeyedRows, identities
 from strandline.pipeline._partition_buffer import KEY, NEVER, TIME, TOMBSTONE, visible
 from strandline.pipeline._specs import PipelineError
-from strandline.pipeline._times import cast
 from strandline.pipeline._windows import ordering_times
 
 if TYPE_CHECKING:

@@ -1,17 +1,22 @@
-"""Annotates query results with the field metadata used to derive and evolve an output topic's schema."""
+"""Prepares query results for their topics: record timestamps, key checks, and field metadata for schemas."""
 
 from __future__ import annotations
 
 import logging
 import warnings
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.times import is_text, is_time, looks_like_seconds, millis_of
 from strandline._sending.frames import OBJECT_METADATA
-from strandline.pipeline._fields import paths
+from strandline.pipeline._fields import at_path, paths
+from strandline.pipeline._specs import PipelineError
 from strandline.scan._arrays import has, parts_of
+
+if TYPE_CHECKING:
+    from strandline.pipeline._specs import Spec
 
 LOG = logging.getLogger("strandline")
 # Field metadata that `src/formats/codecs/given.rs` reads.
@@ -36,6 +41,31 @@ def with_placeholders(table: pa.Table) -> pa.Table:
         has_valid_name = field.name.isascii() and field.name.isidentifier()
         fields.append(_marked(field, _PLACEHOLDER) if pa.types.is_null(field.type) and has_valid_name else field)
     return pa.Table.from_arrays(table.columns, schema=pa.schema(fields))
+
+
+def record_timestamps(spec: Spec, topic: str, table: pa.Table) -> Any:
+    """Return the record timestamps of a result's rows, or `None` if it has no `timestamp=` column."""
+    if (name := spec.timestamp_of(topic)) is None:
+        return None
+
+    description = f"the result for {topic}" if topic else "the result"
+    if (cells := at_path(table, name)) is None:
+        known = ", ".join(table.column_names)
+        raise PipelineError(f"timestamp: {description} has no column {name!r}: its columns are {known}")
+    if not is_time(cells.type) and not is_text(cells.type):
+        problem = f"column {name!r} of {description} is {cells.type}"
+        raise PipelineError(f"timestamp: {problem}: it must be a timestamp, a date, text or a number")
+
+    # An input's time column keeps its `unit`.
+    units = spec.time_names()
+    millis = millis_of(cells, units.get(name))
+    if millis.null_count or (pc.min(millis).as_py() or 0) < 0:
+        problem = f"column {name!r} of {description} has a null, an invalid time or a time before 1970"
+        raise PipelineError(f"timestamp: {problem}, which a record cannot have: replace or omit it in the query")
+    if units.get(name) is None and looks_like_seconds(cells, millis):
+        problem = f"column {name!r} of {description} contains 10-digit numbers, which would fall in 1970"
+        raise PipelineError(f"timestamp: {problem}: convert it to a timestamp in the query")
+    return millis.cast(pa.timestamp("ms", "UTC"))
 
 
 def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.times import as_dates, cast, is_text, parse_times
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
@@ -22,13 +23,13 @@ from strandline.pipeline._input_schema import search_all
 from strandline.pipeline._inputs import Reader, by_partition
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
+from strandline.pipeline._outputs import record_timestamps
 from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
 from strandline.pipeline._query import column_errors, to_table
 from strandline.pipeline._sessions import create_windows
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
-from strandline.pipeline._times import as_dates, cast, is_text, parse_times
 from strandline.pipeline._watermark_reader import watermark_readers
 from strandline.pipeline._windows import Call, Start
 from strandline.pipeline._writer import FORMAT
@@ -227,6 +228,11 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     sliced = starmap(run, [sliced_calls]) if spec.states else map(run, sliced_calls)
     if (problem := batching_error(spec, results, len(sliced_calls), sliced)) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
+
+    for topic, table in results.items():
+        if table.num_rows:
+            # Raise for timestamps that a run could not write.
+            record_timestamps(spec, topic, table)
     return {topic: _with_output_types(spec, query, topic, table) for topic, table in results.items()}
 
 

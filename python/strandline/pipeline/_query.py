@@ -18,6 +18,7 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import as_table, integer, integers
 from strandline._base.optional import imported, needs
+from strandline._base.times import as_dates, millis_of
 from strandline._schemas import is_by_topic
 from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
@@ -27,10 +28,10 @@ from strandline.pipeline import _untyped as untyped
 from strandline.pipeline._duck import durations, for_sql, relation_to_table
 from strandline.pipeline._fields import at_path, concat
 from strandline.pipeline._outputs import with_placeholders
-from strandline.pipeline._partition_buffer import END, EXACT, INTERNAL_PREFIX, START, TIME, floor, visible
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
+from strandline.pipeline._partition_buffer import END, INTERNAL_PREFIX, TIME, floor, visible
+from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError
 from strandline.pipeline._sql import parsed
-from strandline.pipeline._times import as_dates, millis_of
+from strandline.pipeline._time_order import in_time_order, is_sorted, with_time_columns_only
 from strandline.pipeline._windows import in_their_windows
 from strandline.scan._arrays import has
 
@@ -228,7 +229,7 @@ class Query:
 
     def _check_has_empty_windows(self) -> None:
         spec = self.spec
-        if spec.window is None:
+        if spec.window is None or spec.has_implicit_window:
             message = f"the query of pipeline {spec.name!r} uses windows, but the pipeline has no window"
             raise ValueError(message)
         if spec.sessions is not None:
@@ -282,7 +283,7 @@ class Query:
             inputs["windows"] = pa.table({"window_start": starts, "window_end": ends})
 
         results = None
-        may_use_end = spec.sql is None or "window_end" in spec.sql.words
+        may_use_end = not spec.has_implicit_window and (spec.sql is None or "window_end" in spec.sql.words)
         if not self._needs_window_end and spec.sessions is None:
             with suppress(*column_errors() if may_use_end else ()):
                 results = self._run_with_retyping(inputs)
@@ -302,7 +303,13 @@ class Query:
         if (grid := self.spec.grid) is None:
             return concat([visible(part) for part in parts])
 
-        table = self._in_time_order(name, concat([_with_time_columns_only(part) for part in parts]))
+        parts = [parts[0], *call.previous.get(name, []), *parts[1:]]
+        table = in_time_order(self.spec.rows[name], concat([with_time_columns_only(part) for part in parts]))
+        if self.spec.rows[name].previous and self.spec.marks_previous_rows:
+            table = table.append_column(IS_PREVIOUS, pc.less(table[TIME], integer(call.start)))
+        if self.spec.has_implicit_window:
+            return visible(table)
+
         table, starts = in_their_windows(self.spec, call, table)
         bounds = {"window_start": starts}
         if self.spec.sessions is not None:
@@ -312,17 +319,6 @@ class Query:
         for bound, times in bounds.items():
             table = _with_field_prefixed(table, bound).append_column(bound, times.cast(_instant(grid)))
         return table
-
-    def _in_time_order(self, name: str, table: pa.Table) -> pa.Table:
-        # Break ties with the sub-millisecond time. The sort is stable, so remaining ties keep partition and offset
-        # order.
-        columns = [TIME]
-        time_columns = [column for column in self.spec.rows[name].time_names if column in table.column_names]
-        if EXACT in table.column_names and not pa.types.is_null(table[EXACT].type):
-            columns.append(EXACT)
-        elif time_columns and table[time_columns[0]].type not in (pa.int64(), pa.timestamp("ms", "UTC")):
-            columns.append(time_columns[0])
-        return table.take(pc.sort_indices(table.select(columns).combine_chunks(), _ascending(columns)))
 
     def _run_with_retyping(self, inputs: dict[str, pa.Table]) -> dict[str, pa.Table]:
         """Run the query. Fields that have had no value are null-typed, and are retried as strings if it fails."""
@@ -453,6 +449,10 @@ class Query:
                 tables[topic] = to_table(
                     frame, description, spec.keys_of(topic), value_format, is_exact=spec.sql is not None
                 )
+        if spec.marks_previous_rows:
+            # The marker depends on the batching, so it is never part of a result.
+            for topic, table in tables.items():
+                tables[topic] = table.select([name for name in table.column_names if name != IS_PREVIOUS])
         _check_tombstones(spec, tables, has_fixed_outputs)
         return tables
 
@@ -540,13 +540,7 @@ class Query:
             primary_sort_columns = _guess_time_columns(table, temporal, call, grid, is_ordered)[:1]
         # Other temporal columns break ties, unless the query's own ORDER BY already does.
         columns = [*dict.fromkeys(primary_sort_columns if is_ordered else primary_sort_columns + temporal)]
-        return table.sort_by(_ascending(columns)) if columns else table
-
-
-def _with_time_columns_only(table: pa.Table) -> pa.Table:
-    """Drop the internal columns, except those that assign rows to windows and order them."""
-    kept = (TIME, EXACT, START, END)
-    return table.select([name for name in table.column_names if name in kept or not name.startswith(INTERNAL_PREFIX)])
+        return table if not columns or _is_in_order(table, columns) else table.sort_by(_ascending(columns))
 
 
 def _with_field_prefixed(table: pa.Table, name: str) -> pa.Table:
@@ -599,15 +593,27 @@ def _guess_time_columns(table: pa.Table, stamps: list[str], call: Call, grid: Gr
     spans = {column: pc.min_max(cells).as_py() for column, cells in times.items() if cells.null_count < table.num_rows}
     within = [column for column, span in spans.items() if call.start <= span["min"] and span["max"] <= call.end]
     boundaries = [column for column in within if floor(times[column], grid).equals(times[column])]
-    rising = [column for column in stamps if column in spans and _is_sorted(times[column])]
+    rising = [column for column in stamps if column in spans and is_sorted(times[column])]
 
     if is_ordered:
         return [] if any(spans[column]["min"] < spans[column]["max"] for column in rising) else boundaries
     return [column for column in rising + stamps if column in within] or boundaries
 
 
-def _is_sorted(times: Any) -> bool:
-    return bool(pc.all(pc.less_equal(times[:-1], times[1:])).as_py())
+def _is_in_order(table: pa.Table, columns: list[str]) -> bool:
+    """Return whether rows are known to be sorted by these columns. Checking is much faster than sorting."""
+    is_tied = None
+    for column in columns:
+        cells = table[column]
+        if cells.null_count or not (pa.types.is_temporal(cells.type) or pa.types.is_integer(cells.type)):
+            return False
+
+        is_descending = pc.greater(cells[:-1], cells[1:])
+        if pc.any(is_descending if is_tied is None else pc.and_(is_tied, is_descending)).as_py():
+            return False
+        is_equal = pc.equal(cells[:-1], cells[1:])
+        is_tied = is_equal if is_tied is None else pc.and_(is_tied, is_equal)
+    return True
 
 
 def _ascending(columns: list[str]) -> list[tuple[str, str]]:

@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
+# The column that marks the rows that an input receives because of `previous=`.
+IS_PREVIOUS = "is_previous"
+
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
     """Convert a duration to milliseconds. Fractions are rounded, or rejected if `is_exact` is true."""
@@ -55,8 +58,11 @@ def grid_of(window: object, zone: object) -> Grid | None:
     return None if size is None else Grid(size, months=0, zone=name)
 
 
-def windows_of_arguments(window: object, every: object, zone: object) -> dict[str, Any]:
+def windows_of_arguments(window: object, every: object, zone: object, *, has_previous: bool) -> dict[str, Any]:
     """Validate the window arguments, and return the corresponding `Spec` fields."""
+    if has_previous and window is None and every is None and zone is None:
+        return {"grid": Grid(1), "has_implicit_window": True}
+
     if isinstance(window, Sessions):
         if every is not None or zone is not None:
             message = "window is sessions(...), which cannot be combined with every or zone"
@@ -120,6 +126,9 @@ class Rows:
     unit: str | None = None
     # Whether `time` was given as "record:timestamp", so that it cannot mean a field.
     is_record_time: bool = False
+    # How many earlier rows of each key a call receives, and the columns of that key.
+    previous: int = 0
+    by: list[str] = field(default_factory=list)
 
     @property
     def time_source(self) -> str:
@@ -134,6 +143,14 @@ class Rows:
             bare = self.time.removeprefix("value.")
             return [self.time] if bare in RECORD_COLUMNS else [self.time, bare]
         return [name for name, source in columns.items() if source == self.time_source]
+
+    def previous_settings(self) -> list[Any]:
+        """Return the settings that determine which previous rows are stored, and their columns."""
+        import pyarrow as pa
+
+        schema = self.options["schema"]
+        fields = None if schema is None else [f"{field.name} {field.type}" for field in pa.schema(schema)]
+        return [self.previous, self.by, self.options["columns"], fields, self.options["parse_dates"]]
 
 
 @dataclass(frozen=True)
@@ -183,10 +200,14 @@ class Spec:
     # Whether the pipeline has a window but no `lateness` argument, in which case `lateness` is 0. A run then reads its
     # whole input before it closes a window, and never omits a row.
     accepts_any_order: bool = False
+    # Whether the pipeline has `previous=` but no `window`. Which rows are earlier is known only once no earlier row can
+    # arrive, so it has windows of 1 ms, whose bounds the query does not receive.
+    has_implicit_window: bool = False
     has_explicit_start: bool = False
     keep_key: bool = True
     states: dict[str, State] = field(default_factory=dict)
     tombstones: str | Mapping[str, str] | None = None
+    timestamp: str | Mapping[str, str] | None = None
     # For sessions, `grid` has a size of 1 ms. For hopping windows, `grid` gives the window starts, and each window is
     # `grid.size + overlap` long.
     sessions: Sessions | None = None
@@ -200,6 +221,7 @@ class Spec:
         self.job.check_name()
         has_margins = self.has_margins
         statements = self.query.values() if isinstance(self.query, dict) else [""]
+        changelog_topics = [self.topic_of_state(name) for name in [*self.states, *self.previous_inputs]]
 
         for is_wrong, message in [
             (not self.rows, "it requires at least one rows() input"),
@@ -207,12 +229,17 @@ class Spec:
             (self.window is None and (has_margins or self.lateness), "lateness, before and after need a window"),
             (has_margins and (self.sessions or self.overlap), "before and after need tumbling windows"),
             (
+                self.previous_inputs and (self.sessions or self.overlap),
+                "previous cannot be combined with sessions or every",
+            ),
+            (
                 has_margins and any(state.ttl for state in self.states.values()),
                 "ttl cannot be combined with before and after",
             ),
             (
-                not all(re.fullmatch(r"[\w.-]{1,249}", self.topic_of_state(name), re.ASCII) for name in self.states),
-                "a state name becomes part of a topic name, so it may contain only letters, digits, _, . and -",
+                not all(re.fullmatch(r"[\w.-]{1,249}", topic, re.ASCII) for topic in changelog_topics),
+                "the name of a state, or of an input with previous=, becomes part of a topic name, so it may contain "
+                "only letters, digits, _, . and -",
             ),
             ({*map(type, statements)} != {str}, "a query dict must contain a SQL statement for each result"),
             (
@@ -228,6 +255,16 @@ class Spec:
             (
                 isinstance(self.key, dict) and self.output is not None and self.output not in self.key,
                 f"the key dict has no entry for the output topic {self.output}",
+            ),
+            (
+                not isinstance(self.timestamp, str | dict | None),
+                "timestamp must be a column name, or a dict of column names by topic",
+            ),
+            (
+                isinstance(self.timestamp, dict)
+                and self.sql is not None
+                and {*self.timestamp} - {*self.named_outputs()},
+                f"the timestamp dict may name only its output topics, {self.named_outputs()}",
             ),
             (
                 is_by_topic(self.output_schema) and self.output not in (None, *self.output_schema),
@@ -268,6 +305,16 @@ class Spec:
         return any(rows.before or rows.after for rows in self.rows.values())
 
     @property
+    def previous_inputs(self) -> dict[str, Rows]:
+        """The inputs that have `previous=`."""
+        return {name: rows for name, rows in self.rows.items() if rows.previous}
+
+    @property
+    def marks_previous_rows(self) -> bool:
+        """Whether those inputs get the column `IS_PREVIOUS`. SQL gets it only by naming it."""
+        return bool(self.previous_inputs) and (self.sql is None or IS_PREVIOUS in self.sql.words)
+
+    @property
     def lateness_limit(self) -> int | None:
         """How far out of order a row may be, or `None` if there is no limit."""
         return None if self.accepts_any_order else self.lateness
@@ -299,7 +346,7 @@ class Spec:
         return self.window is not None or any(rows.options["errors"] == "column" for rows in self.rows.values())
 
     def topic_of_state(self, name: str) -> str:
-        """Return the compacted topic with the rows of a `state` input."""
+        """Return the compacted topic with the rows of a `state` input, or the previous rows of a `rows` input."""
         return f"{self.state_topic}-{name}"
 
     def named_outputs(self) -> list[str]:
@@ -328,6 +375,14 @@ class Spec:
             return self.tombstones
         return self.tombstones.get(result)
 
+    def timestamp_of(self, result: str) -> str | None:
+        """Return the name of the column that a result's records are timestamped with, if any."""
+        if result in self.states and result != self.output:
+            return None
+        if self.timestamp is None or isinstance(self.timestamp, str):
+            return self.timestamp
+        return self.timestamp.get(result)
+
     @property
     def state_topic(self) -> str:
         """The compacted topic that stores the checkpoint."""
@@ -352,6 +407,8 @@ class Spec:
             settings["overlap"] = self.overlap
         if self.sessions is not None:
             settings["sessions"] = [self.sessions.gap, self.sessions.by, self.sessions.longest]
+        if self.previous_inputs:
+            settings["previous"] = {name: rows.previous_settings() for name, rows in self.previous_inputs.items()}
         return settings
 
     def times(self) -> dict[str, str]:
@@ -399,9 +456,14 @@ class Spec:
 
     def needs_lateness(self) -> PipelineError:
         """Return the error for a continuous run that cannot know when a window is complete."""
+        problem = "has a window but no lateness, so a continuous run cannot tell when a window is complete"
+        if self.has_implicit_window:
+            problem = (
+                "has previous= but no lateness, so a continuous run cannot tell when all earlier rows have arrived"
+            )
         return PipelineError(
-            f"pipeline {self.name!r} has a window but no lateness, so a continuous run cannot tell when a window is "
-            'complete: define it with lateness= set to how far out of order rows can arrive, such as lateness="1m" '
+            f"pipeline {self.name!r} {problem}: "
+            'define it with lateness= set to how far out of order rows can arrive, such as lateness="1m" '
             '("0s" if they are always in order), or process the existing rows with run(until="latest")'
         )
 

@@ -155,6 +155,7 @@ def _labeled_settings(settings: dict[str, Any], times: dict[str, str]) -> dict[s
         "input topics": {name: entry[0] for name, entry in inputs.items()},
         "time columns": {name: times.get(name) for name in inputs} if has_window else None,
         "margins (ms)": {name: entry[2:4] for name, entry in inputs.items()},
+        "previous rows (previous, by, columns, schema, parse_dates)": settings.get("previous"),
         "partitions": {name: entry[4] or "all" for name, entry in inputs.items()},
     }
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 
+from strandline._base.times import is_text
 from strandline.pipeline._fields import conformed, leaf_types, retyped
-from strandline.pipeline._times import is_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -29,9 +29,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.times import is_text, is_time, millis_of
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._partition_buffer import NEVER, ClockMove, PublishedWatermarks
-from strandline.pipeline._times import is_text, is_time, millis_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -38,7 +38,9 @@ from strandline.pipeline._partition_buffer import (
     is_within,
     plausible_times,
 )
+from strandline.pipeline._previous import PreviousRows, last_rows
 from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._time_order import in_time_order, with_time_columns_only
 from strandline.scan._arrays import row_numbers
 
 if TYPE_CHECKING:
@@ -93,6 +95,8 @@ class Call:
     rows: dict[str, list[pa.Table]]
     start: int = 0
     end: int = 0
+    # For each input with `previous=`: the last rows of each key before `start`.
+    previous: dict[str, list[pa.Table]] = field(default_factory=dict)
 
     @property
     def count(self) -> int:
@@ -109,7 +113,14 @@ class Call:
             else:
                 parts = (between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables)
             rows[name] = [part for part in parts if part.num_rows]
-        return Call(rows, start, end)
+
+        previous = {}
+        for name, source in spec.previous_inputs.items():
+            previous[name] = self.previous.get(name, [])
+            if start > self.start:
+                skipped = [between(table, self.start, start) for table in self.rows[name]]
+                previous[name] = last_rows(source, [*previous[name], *skipped])
+        return Call(rows, start, end, previous)
 
     def in_windows(self) -> int:
         """Return the number of rows, excluding margin rows."""
@@ -179,6 +190,7 @@ class Windows:
             for name, partitions in (state["lanes"] if state else {}).items()
             for partition, saved in partitions.items()
         }
+        self.previous_rows = {name: PreviousRows(source) for name, source in spec.previous_inputs.items()}
         # Counts since the last commit: new rows read, and rows passed to the query other than as margin rows.
         self.rows_read = self.rows_used = 0
 
@@ -363,7 +375,10 @@ class Windows:
                 f"{spec.rejected_topic} and keep future windows open longer, or call reset(clear=True) to delete all "
                 "records in the output topics and recompute them"
             )
-            raise error_for(late, f"it is late for a window that an earlier run has closed: {advice}")
+            problem = "it is late for a window that an earlier run has closed"
+            if spec.has_implicit_window:
+                problem = "an earlier run has processed rows with a later event time"
+            raise error_for(late, f"{problem}: {advice}")
 
     def _buffer_rows(self, key: PartitionId, rows: pa.Table) -> None:
         held = self.buffers[key].held
@@ -413,7 +428,8 @@ class Windows:
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
             stop = min(stop, self._max_call_end(grid, start))
-            call = self._buffered_rows().part(self.spec, start, stop)
+            call = self._buffered_rows(start).part(self.spec, start, stop)
+            self._exchange_previous_rows(call)
             self.closed = start = stop
             self._drop_closed_rows(stop)
 
@@ -421,6 +437,15 @@ class Windows:
             self.rows_used += count
             if count or self.wants_empty or (self.spec.overlap and call.count):
                 yield call
+
+    def _exchange_previous_rows(self, call: Call) -> None:
+        """Give a call the previous rows, and keep its own last rows for the next call."""
+        for name, previous in self.previous_rows.items():
+            if tables := [with_time_columns_only(table) for table in call.rows[name]]:
+                # Both the query and `previous` need the rows in time order, so sort them once.
+                call.rows[name] = [in_time_order(self.spec.rows[name], concat(tables))]
+            call.previous[name] = previous.tables
+            previous.add([between(table, call.start, call.end) for table in call.rows[name]], call.start)
 
     def _max_call_end(self, grid: Grid, start: int) -> int:
         """Return the latest end for a call that keeps its rows, and their copies for hopping windows, in the limit."""
@@ -437,12 +462,13 @@ class Windows:
 
     def call_with_all_rows(self) -> Call:
         """Return one call with all buffered rows, including those in open windows."""
-        held = self._buffered_rows()
         if (grid := self.spec.grid) is None:
+            held = self._buffered_rows(NEVER)
             names = None if self.spec.sql is None or self.spec.states else self.spec.sql.columns
             rows = {name: [merged(tables, names)] if tables else [] for name, tables in held.rows.items()}
             return Call(rows, *self._buffered_times())
         first, last = self.window_span(grid)
+        held = self._buffered_rows(first)
         return held.part(self.spec, first, last) if first < last else Call({name: [] for name in held.rows})
 
     def recover(self) -> None:
@@ -489,11 +515,11 @@ class Windows:
         highest = max((span["max"] for span in spans), default=NEVER)
         return TimeBounds(lowest, highest)
 
-    def _buffered_rows(self) -> Call:
+    def _buffered_rows(self, start: int) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}
         for (name, _), buffer in sorted(self.buffers.items()):
             rows[name] += buffer.held
-        return Call(rows)
+        return Call(rows, start, ENDLESS)
 
     def _drop_closed_rows(self, closed: int) -> None:
         for (name, _), buffer in self.buffers.items():

@@ -15,8 +15,8 @@ from strandline._base.arrow import FALSE, integers, text
 from strandline._jobs import topics
 from strandline._jobs.log import State, StateFormat, StateLog
 from strandline._jobs.topic_configs import COMPACTED, DEFAULT_CONFIGS, TopicConfigs
-from strandline.pipeline._outputs import for_schema, warn_of_float_keys
-from strandline.pipeline._partition_buffer import OFFSET, PARTITION, REASON, TEXT, visible
+from strandline.pipeline._outputs import for_schema, record_timestamps, warn_of_float_keys
+from strandline.pipeline._partition_buffer import OFFSET, PARTITION, REASON, STAMP, TEXT, visible
 from strandline.pipeline._watermarks import retirement, topic_of
 from strandline.scan import _cleared as cleared
 
@@ -121,7 +121,14 @@ class MicroBatchWriter(StateLog[PipelineState]):
             # A table must retain its keys indefinitely. Use compaction if there is a key, and otherwise disable
             # retention.
             configs = TopicConfigs(COMPACTED if self.spec.keys_of(topic) else {"retention.ms": "-1"})
+        elif configs == DEFAULT_CONFIGS and self._has_event_timestamps(topic):
+            # Retention uses record timestamps, so it would delete the results of a backfill immediately.
+            configs = TopicConfigs({"retention.ms": "-1"})
         super().create(topic, partitions, configs)
+
+    def _has_event_timestamps(self, topic: str) -> bool:
+        spec = self.spec
+        return topic not in (spec.state_topic, spec.rejected_topic) and spec.timestamp_of(topic) is not None
 
     def retire(self, output: str) -> None:
         """Announce in the next commit that the pipeline stopped writing `output`, if permitted."""
@@ -193,20 +200,18 @@ class MicroBatchWriter(StateLog[PipelineState]):
             tombstone_column = None
 
         keys = spec.keys_of(topic)
+        options: dict[str, Any] = {"key": spec.key_of(topic), "tombstones": tombstone_column}
         if tombstone_column is not None and pc.all(table[tombstone_column].fill_null(FALSE)).as_py():
             # A result with only tombstones may have only key columns, so do not derive the topic's schema from it.
-            self.send(
-                topic, table.select([*keys, tombstone_column]), key=spec.key_of(topic), tombstones=tombstone_column
-            )
-            return
+            records = table.select([*keys, tombstone_column])
+            options["value"] = keys
+        else:
+            warn_of_float_keys(table, keys)
+            records = for_schema(table, spec.inferred_format(topic))
+            options["value"] = spec.value_of(topic, table.column_names)
+            options |= {"value_format": spec.value_format, "schema": spec.schema_of(topic)}
 
-        warn_of_float_keys(table, keys)
-        self.send(
-            topic,
-            for_schema(table, spec.inferred_format(topic)),
-            key=spec.key_of(topic),
-            value=spec.value_of(topic, table.column_names),
-            value_format=spec.value_format,
-            schema=spec.schema_of(topic),
-            tombstones=tombstone_column,
-        )
+        if (timestamps := record_timestamps(spec, topic, table)) is not None:
+            records = records.append_column(STAMP, timestamps)
+            options["timestamp"] = STAMP
+        self.send(topic, records, **options)

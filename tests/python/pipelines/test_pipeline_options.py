@@ -11,8 +11,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._base.times import parse_times
 from strandline._jobs import service
-from strandline.pipeline._times import parse_times
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 

@@ -130,6 +130,9 @@ macro_rules! creates_jobs {
             /// tombstones : str or dict of str to str, optional
             ///     A boolean column that marks deletions: a row with `True` deletes its key. Use a dict to set the
             ///     column per result.
+            /// timestamp : str or dict of str to str, optional
+            ///     The result column to use as the record timestamp, such as "window_start". The column stays in the
+            ///     value. Use a dict to set it per topic. By default, records are timestamped when they are written.
             /// value_format : {"json", "json-schema", "avro", "protobuf", "plain-avro", "plain-protobuf"}, optional
             ///     The output encoding. Without `output_schema`, the default is "json".
             /// output_schema : Schema or dict of str to Schema, optional
@@ -175,8 +178,8 @@ macro_rules! creates_jobs {
             #[pyo3(
                 signature = (name, query, **options),
                 text_signature = "($self, name, query, *, inputs, output=None, key=None, keep_key=True, tombstones=None, \
-                                  value_format=None, output_schema=None, window=None, every=None, zone=None, \
-                                  lateness=None, idle='30s', start=None, batch_rows=250000, memory=2147483648)"
+                                  timestamp=None, value_format=None, output_schema=None, window=None, every=None, \
+                                  zone=None, lateness=None, idle='30s', start=None, batch_rows=250000, memory=2147483648)"
             )]
             fn pipeline<'py>(
                 slf: &Bound<'py, Self>,

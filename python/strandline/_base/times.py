@@ -23,6 +23,8 @@ _PARSED = pa.timestamp("us", "UTC")
 _PARSED_NANOS = pa.timestamp("ns", "UTC")
 # The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
 _MILLIS_LENGTHS = {*range(9, 16), None}
+# Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
+_SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
 def is_text(kind: pa.DataType) -> bool:
@@ -64,6 +66,15 @@ def is_time(kind: pa.DataType) -> bool:
     """Return whether a type is a non-string type that `millis_of` accepts."""
     kinds = (pa.types.is_timestamp, pa.types.is_date, pa.types.is_integer, pa.types.is_floating, pa.types.is_null)
     return any(is_kind(kind) for is_kind in kinds)
+
+
+def looks_like_seconds(times: Any, millis: Any) -> bool:
+    """Return whether a time column, which `millis_of` converted to `millis`, contains numbers of seconds instead."""
+    if (pc.max(millis).as_py() or 0) not in _SECONDS:
+        return False
+    if is_text(times.type):
+        return bool(pc.any(pc.match_substring_regex(times.cast(pa.large_string()), r"^[\d.]{10,}$")).as_py())
+    return not pa.types.is_temporal(times.type)
 
 
 def parse_times(texts: Any, unit: str | None = None) -> Any:
