@@ -13,7 +13,7 @@ from strandline.view._specs import QuerySpec, ViewSpec
 from strandline.view._status import ViewStatus
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     import pandas
     import polars
@@ -90,6 +90,23 @@ class ViewRun(Run[ViewStatus]):
         """
         frame: polars.DataFrame = self._relation().pl()
         return frame
+
+    def show(self, draw: Callable[[Any], object]) -> None:
+        """Display a chart of the result in a notebook, and redraw it when the result changes, at most once per second.
+
+        Errors appear in place of the chart. Updates end when the view stops or you rerun the cell. Outside IPython,
+        this method draws the current result once, and prints the drawing.
+
+        Parameters
+        ----------
+        draw : callable
+            Takes the result, and returns anything that a notebook can display, including matplotlib axes. It runs in a
+            background thread. It receives a pandas DataFrame, unless its parameter is annotated as a polars DataFrame
+            or pandas is not installed.
+        """
+        from strandline.view._chart import show
+
+        show(self, draw)
 
 
 class View(BaseJob[ViewStatus]):
