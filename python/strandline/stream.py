@@ -18,7 +18,7 @@ Examples
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     import pyarrow
     from typing_extensions import Self
 
+    from strandline._merging.reader import OrderedMerge
     from strandline.types import TopicPartition
     from strandline.typing import Duration, Numbers
 
@@ -52,13 +53,15 @@ class Stream:
     you have processed that batch.
     """
 
-    __slots__ = ("_callbacks", "_native", "_pyarrow")
+    __slots__ = ("_callbacks", "_merge", "_native", "_pyarrow")
 
     def __init__(self, native: NativeStream, callbacks: Sequence[_Callback] = (None, None, None)) -> None:
         """Wrap the result of `Topic.stream`, with its `on_assign`, `on_revoke` and `on_lost`."""
         on_assign, on_revoke, on_lost = callbacks
         self._callbacks = (on_assign, on_revoke, on_lost or on_revoke)
         self._native = native
+        # The merge in event time order that has read ahead in this stream, if any.
+        self._merge: OrderedMerge | None = None
         self._pyarrow = needs("pyarrow", "Topic.stream")
 
     @property
@@ -93,6 +96,8 @@ class Stream:
         Pass this as the `start` of a later stream to resume from here. It can be saved as JSON. In a
         consumer group, another member's partitions have the last position that this stream knows.
         """
+        if self._merge is not None and self._merge.controls(self._native):
+            return self._merge.positions_of(self._native)
         return self._native.positions
 
     def __arrow_c_schema__(self) -> object:
@@ -116,6 +121,7 @@ class Stream:
         pyarrow.RecordBatch or None
             The batch, or `None` if no records arrived or the stream has reached its end.
         """
+        self._end_merge()
         found = _next([self], None if timeout is None else convert.seconds("timeout", timeout))
         return None if found is None else found[1]
 
@@ -138,6 +144,7 @@ class Stream:
         InvalidRequestError
             If a partition is not assigned.
         """
+        self._end_merge()
         self._native.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
 
     def pause(self, partitions: Numbers | None = None) -> None:
@@ -177,6 +184,8 @@ class Stream:
         InvalidRequestError
             If the stream has no `group_id`.
         """
+        if self._merge is not None:
+            self._merge.limit_commits()
         self._native.commit()
 
     def close(self) -> None:
@@ -193,6 +202,14 @@ class Stream:
     def __next__(self) -> pyarrow.RecordBatch:
         """Wait for the next batch."""
         return next(merge(self))[1]
+
+    def _end_merge(self) -> None:
+        """Take back the rows that a merge has read from this stream but not yielded."""
+        if self._merge is not None:
+            self._merge.stop()
+        # A closed stream cannot seek back, so the merge keeps providing its positions.
+        if not self._native.closed[1]:
+            self._merge = None
 
     def _run_callbacks(self) -> None:
         while any(self._callbacks) and (rebalance := self._native.next_rebalance()) is not None:
@@ -221,20 +238,54 @@ class Stream:
         return f"<Stream of '{self.topic}'{group}: {state}{', '.join(self.columns)}>"
 
 
-def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
+def merge(
+    *streams: Stream,
+    time: str | None = None,
+    unit: Literal["s", "ms", "us", "ns"] | None = None,
+    lateness: Duration | None = None,
+    idle: Duration | None = "30s",
+    pace: float | None = None,
+) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
     """Read multiple streams from one thread until all of them are closed or have reached their end.
 
-    The streams are read in turn, so a busy topic cannot starve the others.
+    Without `time`, the streams are read in turn, so a busy topic cannot starve the others.
+
+    With `time`, rows are yielded in event time order across all topics and partitions, so a batch can be as short as
+    one row. Ties are ordered by stream, partition and offset. The merge buffers rows until no earlier row can arrive,
+    and pauses partitions that are far ahead. Commits and `Stream.positions` stop at each partition's first row that has
+    not been yielded, so resuming from them loses no row, but can repeat rows that were out of order.
 
     Parameters
     ----------
     *streams : Stream
-        Streams to read. They can have different columns.
+        Streams to read. They can have different columns. With `time`, those must include `partition` and `offset`.
+    time : str, optional
+        The event time column of every stream: a timestamp, date, ISO 8601 string or number. Use "timestamp" for the
+        record timestamp.
+    unit : {"s", "ms", "us", "ns"}, optional
+        The unit of a numeric `time` column, counted from the Unix epoch. The default is milliseconds.
+    lateness : float, str or timedelta, optional
+        How far out of order the rows within a partition may be. Later rows are skipped with a warning. A stream without
+        an end requires it. Without it, all rows are read before the first one is yielded.
+    idle : float, str, timedelta or None, default "30s"
+        How long to wait for a partition that has no new records before continuing without it. Its rows are then late
+        if they are older than those already yielded. This applies only to streams without an end.
+    pace : float, optional
+        Replay at this multiple of the original speed, on one clock for all streams: 60 replays a minute per second.
 
     Yields
     ------
     tuple of (Stream, pyarrow.RecordBatch)
         The source stream and its next batch.
+
+    Raises
+    ------
+    ValueError
+        If a row has no event time, or a stream has no end and `lateness` is not set.
+    MemoryError
+        If the buffered rows exceed 2 GiB.
+    InvalidRequestError
+        If a consumer group reassigns partitions during a merge with `time`.
 
     Examples
     --------
@@ -245,8 +296,57 @@ def merge(*streams: Stream) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
     ...     stream, batch = next(sl.merge(orders, users))
     ...     stream.topic, batch["value"].to_pylist()
     ('users', [b'ada'])
+
+    >>> with sl.Cluster() as cluster, cluster.producer() as producer:
+    ...     _ = producer.send_table("trades", [{"ts": 30}, {"ts": 10}])
+    ...     _ = producer.send_table("quotes", [{"ts": 20}])
+    ...     topics = [cluster.topic("trades"), cluster.topic("quotes")]
+    ...     streams = [topic.stream("earliest", end="latest", value_format="json") for topic in topics]
+    ...     [(stream.topic, batch["ts"].to_pylist()) for stream, batch in sl.merge(*streams, time="ts")]
+    [('trades', [10]), ('quotes', [20]), ('trades', [30])]
     """
-    open_streams = list(dict.fromkeys(streams))
+    distinct_streams = list(dict.fromkeys(streams))
+    if time is None:
+        if unit is not None or lateness is not None or pace is not None:
+            message = 'unit, lateness and pace require time: name the event time column, such as time="timestamp"'
+            raise ValueError(message)
+        return _in_turn(distinct_streams)
+
+    needs("pyarrow", "merge")
+    from strandline._merging.reader import MergeOptions, OrderedMerge
+
+    def read(indexes: list[int], timeout: float) -> tuple[int, pyarrow.RecordBatch] | None:
+        found = _next([distinct_streams[index] for index in indexes], timeout)
+        return None if found is None else (distinct_streams.index(found[0]), found[1])
+
+    options = MergeOptions(
+        time=time,
+        unit=unit,
+        lateness=None if lateness is None else convert.duration("lateness", lateness),
+        idle=None if idle is None else convert.duration("idle", idle),
+        pace=pace,
+    )
+    return _in_time_order(
+        distinct_streams, OrderedMerge([stream._native for stream in distinct_streams], read, options)
+    )
+
+
+def _in_time_order(streams: list[Stream], ordered: OrderedMerge) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
+    for stream in streams:
+        stream._end_merge()
+        stream._merge = ordered
+    try:
+        for index, batch in ordered.batches():
+            yield streams[index], batch
+    finally:
+        for stream in streams:
+            if stream._merge is ordered:
+                stream._end_merge()
+
+
+def _in_turn(open_streams: list[Stream]) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
+    for stream in open_streams:
+        stream._end_merge()
     while open_streams:
         try:
             stream_and_batch = _next(open_streams, timeout=None)

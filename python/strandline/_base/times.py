@@ -18,7 +18,7 @@ from strandline.errors import PipelineError
 # The valid range of times: the years 1 to 9999. Times outside it become null.
 _FIRST = -62_135_596_800_000
 _LAST = 253_402_300_799_999
-_NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
 _PARSED_NANOS = pa.timestamp("ns", "UTC")
 # The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
@@ -38,7 +38,7 @@ def cast(cells: Any, kind: pa.DataType) -> Any:
     """Cast a column. Warn if integers cast to a timestamp type appear to be in a different unit."""
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
-            if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
+            if (likely := convert.likely_unit(number or 0)) and likely[1] * NANOS[kind.unit] != 10**9:
                 problem = f"numbers that look like timestamps in {likely[0]} are converted to {kind}"
                 warnings.warn(f"{problem}: convert their column to timestamps", stacklevel=1)
     return cells.cast(kind)
@@ -127,7 +127,7 @@ def _with_nanos(times: Any, nanos: Any) -> Any:
 def _parse_numbers(texts: Any, unit: str) -> Any:
     """Parse decimal numbers in `unit` as timestamps, without the rounding errors of floats."""
     numbers = texts.cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
-    micros_per_unit = pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))
+    micros_per_unit = pa.scalar(Decimal(NANOS[unit]) / 1000, pa.decimal256(10, 3))
     exact_micros = pc.multiply(numbers, micros_per_unit)
     micros = pc.floor(exact_micros)
     is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
@@ -149,7 +149,7 @@ def millis_of(times: Any, unit: str | None = None) -> Any:
         times = times.cast(pa.int64(), safe=False).cast(pa.timestamp(unit))
     elif unit not in (None, "ms") and not pa.types.is_temporal(times.type):
         # As a float, 0.123 s is slightly less than 123 ms, so round to microseconds before flooring.
-        times = pc.multiply(times.cast(pa.float64(), safe=False), _NANOS[str(unit)] / 1000)
+        times = pc.multiply(times.cast(pa.float64(), safe=False), NANOS[str(unit)] / 1000)
         times = pc.divide(pc.round(times) if unit == "s" else times, 1000.0)
 
     if pa.types.is_date(times.type):
