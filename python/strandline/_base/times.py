@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 from decimal import Decimal
 from itertools import product
@@ -35,12 +34,12 @@ def is_text(kind: pa.DataType) -> bool:
 
 
 def cast(cells: Any, kind: pa.DataType) -> Any:
-    """Cast a column. Warn if integers cast to a timestamp type appear to be in a different unit."""
+    """Cast a column. Raise if integers cast to a timestamp type appear to be in a different unit."""
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
             if (likely := convert.likely_unit(number or 0)) and likely[1] * NANOS[kind.unit] != 10**9:
-                problem = f"numbers that look like timestamps in {likely[0]} are converted to {kind}"
-                warnings.warn(f"{problem}: convert their column to timestamps", stacklevel=1)
+                problem = f"numbers that look like timestamps in {likely[0]} would be read as {kind}"
+                raise PipelineError(f"{problem}: convert their column to timestamps, or declare it in that unit")
     return cells.cast(kind)
 
 

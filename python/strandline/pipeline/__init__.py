@@ -132,7 +132,8 @@ def rows(
     parse_dates : bool or list of str, default False
         Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
     errors : {"raise", "null", "reject"}, default "raise"
-        Whether a malformed record stops the pipeline, yields nulls, or goes to the topic `NAME-rejected`.
+        Whether a malformed record stops the pipeline, yields nulls, or goes to the topic `NAME-rejected`. With a
+        window, an event time that is missing or in the future also stops the pipeline by default.
 
     Returns
     -------
@@ -537,7 +538,7 @@ class Pipeline(BaseJob[PipelineStatus]):
     ) -> Any:
         """Compute the results for a range of records, including open windows, without writing anything.
 
-        Warns if rows would be rejected, or if the order of a key's rows depends on the batching.
+        Warns if rows would be rejected.
 
         Parameters
         ----------

@@ -100,10 +100,7 @@ def _distinct_ordering_times(spec: Spec, call: Call, tables: list[pa.Table]) -> 
 
 
 def batching_error(spec: Spec, results: Tables, slice_count: int, slice_results: Iterable[Tables]) -> str | None:
-    """Return an error message if running a call in `slice_count` slices changes its results.
-
-    If only the order of a key's rows changes, warn instead.
-    """
+    """Return an error message if running a call in `slice_count` slices changes its results."""
     # A query that reads its own output as a table sees different rows in each call.
     if slice_count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
@@ -117,19 +114,20 @@ def batching_error(spec: Spec, results: Tables, slice_count: int, slice_results:
         whole = [results[topic]] if topic in results else []
         parts = [result[topic] for result in sliced if topic in result]
         if (problem := _difference(spec, topic, whole, parts, slice_count)) is not None:
-            message = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
-            general_advice = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
-            return f"{message}: {_batching_advice(spec)}; {general_advice}"
+            return f"the query of pipeline {spec.name!r} returns {problem}"
     return None
 
 
 def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Table], slice_count: int) -> str | None:
-    """Describe how the slices' results differ from the `whole` result. Warn if only their order differs."""
+    """Describe how the slices' results differ from the `whole` result, and how to avoid that."""
+    general_advice = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
+    advice = f"so its output would depend on timing: {_batching_advice(spec)}; {general_advice}"
+
     whole_rows = sum(table.num_rows for table in whole)
     part_rows = sum(table.num_rows for table in parts)
     if whole_rows != part_rows:
         noun = "row" if whole_rows == 1 else "rows"
-        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {slice_count} batches"
+        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {slice_count} batches, {advice}"
     if not whole_rows:
         return None
 
@@ -137,9 +135,13 @@ def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Ta
     single = both[:whole_rows]
     batched = both[whole_rows:]
     if (column := _differing_column(single, batched)) is not None:
-        return f"different values of {column!r} in {slice_count} batches than in a single batch"
+        return f"different values of {column!r} in {slice_count} batches than in a single batch, {advice}"
 
-    _warn_of_order(spec, topic, single, batched)
+    if _reorders_a_key(spec, topic, single, batched):
+        return (
+            "each key's rows in an order that depends on timing, so a key's last record could be outdated: joins and "
+            'GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
+        )
     return None
 
 
@@ -197,19 +199,16 @@ def _differing_column(single: pa.Table, batched: pa.Table) -> str | None:
     return str(differing[0].name)
 
 
-def _warn_of_order(spec: Spec, topic: str, single: pa.Table, batched: pa.Table) -> None:
-    """Warn if two tables with the same rows order the rows of some key differently."""
+def _reorders_a_key(spec: Spec, topic: str, single: pa.Table, batched: pa.Table) -> bool:
+    """Return whether two tables with the same rows order the rows of some record key differently."""
     keys = spec.keys_of(topic)
     if not keys or not {*keys} <= {field.name for field in _sortable_fields(single)}:
-        return
+        return False
 
     order = [(key, "ascending") for key in keys]
     single = single.sort_by(order)
     batched = batched.sort_by(order)
-    if any(_differ(single[field.name], batched[field.name]) for field in _sortable_fields(single)):
-        message = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
-        advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
-        warnings.warn(f"{message}: {advice}", stacklevel=1)
+    return any(_differ(single[field.name], batched[field.name]) for field in _sortable_fields(single))
 
 
 def _differ(left: Any, right: Any) -> bool:
@@ -261,6 +260,22 @@ class BatchingCheck:
             state.append({"hidden": dict(self._passed_with_hidden)})
         return state
 
+    def rows_to_reread(self, call: Call) -> int:
+        """Return how many rows from before a restart `check` lacks, because the run's first call is too small."""
+        spec = self.query.spec
+        can_accumulate = spec.grid is None and spec.sql is not None and not spec.states and self._may_rerun_query
+        if not can_accumulate or self._passed_row_count >= CHECKED_ROWS:
+            return 0
+        return max(0, self._next_checked_count - call.count)
+
+    def note_earlier_rows(self, call: Call) -> None:
+        """Include rows from before a restart in the next check."""
+        self._earlier = call
+
+    @property
+    def _next_checked_count(self) -> int:
+        return min(CHECKED_ROWS, max(2, 4 * self._passed_row_count))
+
     def check(self, call: Call, results: Tables, empty_inputs: Tables, run: Callable[[Call, Tables], Tables]) -> None:
         """Rerun a call in two slices and compare the results, if the call is much larger than any checked so far.
 
@@ -275,7 +290,7 @@ class BatchingCheck:
 
         # The first calls of an unwindowed query may be too small to split, so SQL is checked on accumulated rows.
         checked_call = self._accumulate(call) if spec.grid is None and spec.sql is not None else call
-        if checked_call.count < min(CHECKED_ROWS, max(2, 4 * self._passed_row_count)):
+        if checked_call.count < self._next_checked_count:
             return
 
         sample = _sampled(spec, checked_call)
@@ -343,9 +358,12 @@ class BatchingCheck:
         def compare() -> str | None:
             """Return an error if the results depend on hidden state rows, that is, those of keys outside the call."""
             sample = _sampled(spec, call)
-            visible_rows, with_hidden = state_store.with_hidden_rows(sample, empty_inputs, _HIDDEN_ROWS)
-            hidden_states = [name for name in visible_rows if len(visible_rows[name]) < len(with_hidden[name])]
-            if not hidden_states or not _lacks_rows(spec, run(sample, visible_rows), run(sample, with_hidden)):
+            visible_rows = state_store.visible_rows(sample, empty_inputs)
+            hidden_rows = state_store.hidden_rows(sample, empty_inputs, _HIDDEN_ROWS)
+            with_hidden = visible_rows | {
+                name: pa.concat_tables([visible_rows[name], rows]) for name, rows in hidden_rows.items()
+            }
+            if not hidden_rows or not _lacks_rows(spec, run(sample, visible_rows), run(sample, with_hidden)):
                 return None
 
             # Ignore nondeterministic queries, such as those that use the current time or random numbers.
@@ -353,7 +371,7 @@ class BatchingCheck:
                 return None
 
             problem = (
-                f"returns different results with all rows of state {hidden_states[0]!r} than with the rows that a call "
+                f"returns different results with all rows of state {min(hidden_rows)!r} than with the rows that a call "
                 "receives"
             )
             return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so rename the state's key"

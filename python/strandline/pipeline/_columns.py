@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -156,14 +155,16 @@ def _with_event_time(name: str, rows: Rows, table: pa.Table, path_columns: list[
 
 
 def _with_merge_time(name: str, rows: Rows, table: pa.Table, lacks_fields: bool) -> pa.Table:
-    """Add `TIME` for an unwindowed pipeline. It only orders rows, so its column is optional and stays unconverted."""
+    """Add `TIME` for an unwindowed pipeline. It only orders rows, so its column stays unconverted."""
     source = rows.time_source
     column = _resolve_column(table, source)
     if column is None or not (is_time(table[column].type) or is_text(table[column].type)):
         column = None
+        # A DataFrame that is passed to `apply` need not have record timestamps.
         if source != "timestamp" and not lacks_fields:
-            message = f"input {name!r} has no time column {source!r}, so its partitions are not merged by time"
-            warnings.warn(f"{message}: its columns are {', '.join(visible(table).column_names)}", stacklevel=1)
+            problem = f"input {name!r} has no time column {source!r} by which to merge its partitions"
+            advice = "correct time=, or omit it to use the record timestamps"
+            raise PipelineError(f"{problem}: its columns are {', '.join(visible(table).column_names)}; {advice}")
     return table.append_column(TIME, _times(name, table, column, rows.unit))
 
 

@@ -120,10 +120,10 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
 
 
 class GrownStruct(NamedTuple):
-    """A struct type with new fields, and the reasons for omitting any others."""
+    """A struct type with new fields, and the reason for each column that lacks some of its new fields."""
 
     struct: pa.StructType
-    omission_reasons: list[str]
+    omission_reasons: dict[str, str]
 
 
 def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> GrownStruct:
@@ -146,8 +146,11 @@ def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> G
 
     limited = pa.struct([columns_at_limit.get(field.name, field) for field in with_new_fields])
     if sum(map(added_count, limited)) > MAX_ADDED_IN_ALL:
-        return GrownStruct(without_new_fields, [f"its values have more than {MAX_ADDED_IN_ALL} new fields"])
-    return GrownStruct(limited, [f"{name} has more than {MAX_ADDED} new fields" for name in columns_at_limit])
+        kept_fields = {*without_new_fields}
+        incomplete = [field.name for field in with_new_fields if field not in kept_fields]
+        reason = f"its values have more than {MAX_ADDED_IN_ALL} new fields"
+        return GrownStruct(without_new_fields, dict.fromkeys(incomplete, reason))
+    return GrownStruct(limited, {name: f"{name} has more than {MAX_ADDED} new fields" for name in columns_at_limit})
 
 
 def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
@@ -171,18 +174,21 @@ def mixed_type_fields(known: pa.Schema | None, found: pa.Schema, both: pa.Schema
 
     A field has mixed types if it has a non-string type in `known` or `found`, or if the scan marked it as JSON.
     """
+    json_columns = {field.name for field in found if _has_json(field.metadata or {})}
+    text_columns = {path[0] for path, kind in leaf_types(both).items() if is_text(kind)}
+    return became_text(known or both, both) | became_text(found, both) | (json_columns & text_columns)
+
+
+def became_text(fields: pa.Schema, both: pa.Schema) -> set[str]:
+    """Return the columns in which a value has a non-string type in `fields`, but is a string in `both`."""
     text_paths = {path for path, kind in leaf_types(both).items() if is_text(kind)}
 
     names = set()
-    for fields in (known or both, found):
-        for path, kind in leaf_types(fields).items():
-            is_typed = not is_text(kind) and not pa.types.is_null(kind)
-            if is_typed and any(path[: end + 1] in text_paths for end in range(len(path))):
-                names.add(path[0])
-
-    json_columns = {field.name for field in found if _has_json(field.metadata or {})}
-    text_columns = {path[0] for path in text_paths}
-    return names | (json_columns & text_columns)
+    for path, kind in leaf_types(fields).items():
+        is_typed = not is_text(kind) and not pa.types.is_null(kind)
+        if is_typed and any(path[: end + 1] in text_paths for end in range(len(path))):
+            names.add(path[0])
+    return names
 
 
 def _has_json(marks: dict[bytes, bytes]) -> bool:

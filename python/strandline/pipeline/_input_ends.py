@@ -5,6 +5,8 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from strandline.pipeline._specs import PipelineError
+
 if TYPE_CHECKING:
     from strandline._base.partitions import Partition
     from strandline._jobs.topics import Ranges
@@ -52,13 +54,17 @@ class InputEnds:
 
                 buffer = self._windows.buffers[name, partition]
                 if buffer.next_offset < first:
-                    # Records that the pipeline needs were deleted. That is tolerable only if they merely fill a margin,
-                    # the rows that `before=` adds to a window.
+                    # Records that the pipeline needs were deleted. The checkpoint stays usable if they merely fill
+                    # a margin, the rows that `before=` adds to a window.
                     problem = (
                         f"it needs offset {buffer.next_offset} of {rows.topic}-{partition}, whose log starts at {first}"
                     )
                     if not buffer.skip_margin(first):
                         raise self._spec.needs_reset(problem)
+                    if not self._spec.accepts_deleted_records:
+                        advice = 'to continue with the rows that remain, define the pipeline with start="earliest"'
+                        message = f"pipeline {self._spec.name!r} has lost rows of a before= margin, because {problem}"
+                        raise PipelineError(f"{message}: increase the topic's retention, and {advice}")
                     LOG.warning("pipeline %r continues with an incomplete margin: %s", self._spec.name, problem)
                 ends[name, partition] = end
         return ends

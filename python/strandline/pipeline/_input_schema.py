@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from strandline._base.arrow import empty_table
 from strandline.pipeline._fields import (
     as_inferred,
+    became_text,
     column_names,
     concat,
     conformed,
@@ -26,7 +27,7 @@ from strandline.pipeline._fields import (
     retyped,
 )
 from strandline.pipeline._partition_buffer import TOMBSTONE
-from strandline.pipeline._specs import RECORD_COLUMNS, Rows, Table, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
 from strandline.scan import _formats as formats, _reading as reading
 
 if TYPE_CHECKING:
@@ -132,7 +133,6 @@ class InputSchema:
         # `wanted_columns` limits the columns to read; `None` means all.
         self._named_columns, self.wanted_columns = self._referenced_columns(selection)
         self._has_searched = False
-        self._warned_ignore_reasons: set[str] = set()
         self._warned_rounded_paths: set[Path] = set()
         self._warned_mixed_fields: set[str] = set()
 
@@ -266,7 +266,7 @@ class InputSchema:
         except ValueError as error:
             if self.fields is None:
                 raise
-            self._warn_of_ignored_fields(str(error))
+            raise self._too_many_fields(str(error)) from error
 
     def _warn_of_rounding(self, found: pa.Schema) -> None:
         """Warn once per field that remains float64 even though float64 cannot represent all its values."""
@@ -333,6 +333,7 @@ class InputSchema:
             self.fields = self._fixed_fields = found
         else:
             self.fields = self._extended_fields(known, found, self._fixed_fields)
+        self._require_same_types(known, self.fields)
         self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
         self.revision += 1
 
@@ -350,8 +351,9 @@ class InputSchema:
     def _extended_fields(self, known: pa.Schema, found: pa.Schema, fixed: pa.Schema) -> pa.Schema:
         """Return the `known` fields, extended and widened by the `found` ones, and log the changes."""
         both, reasons = grown(pa.struct(known), pa.struct(found), pa.struct(fixed))
-        for reason in reasons:
-            self._warn_of_ignored_fields(f"{reason}: give the input a schema")
+        for name, reason in reasons.items():
+            if self.spec.may_read(name):
+                raise self._too_many_fields(reason)
 
         # Joining int64 and uint64 yields a decimal, which JSON scans do not support, so use a string.
         decimals = {path for path, kind in leaf_types(pa.schema(both)).items() if pa.types.is_decimal(kind)}
@@ -368,10 +370,18 @@ class InputSchema:
             LOG.warning("pipeline %r: %s%s: convert it in the query", self.spec.name, problem, quotes)
         self._warned_mixed_fields |= names
 
-    def _warn_of_ignored_fields(self, reason: str) -> None:
-        if reason not in self._warned_ignore_reasons:
-            LOG.warning("pipeline %r ignores new fields in %s because %s", self.spec.name, self.input.topic, reason)
-        self._warned_ignore_reasons.add(reason)
+    def _require_same_types(self, known: pa.Schema | None, both: pa.Schema) -> None:
+        """Raise if a field that the query may use becomes text, because that changes how it compares."""
+        for name in sorted(became_text(known, both)) if known is not None else []:
+            is_selected = self.wanted_columns is None or not self.wanted_columns.isdisjoint({name, f"value.{name}"})
+            if is_selected and self.spec.may_read(name):
+                problem = f"{name} of {self.input.topic} has values of a new type, so it would become text"
+                advice = f"give input {self.name!r} a schema that declares it as a string, or omit it with columns="
+                raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: {advice}")
+
+    def _too_many_fields(self, reason: str) -> PipelineError:
+        problem = f"pipeline {self.spec.name!r} cannot add the new fields of {self.input.topic}, because {reason}"
+        return PipelineError(f"{problem}: give input {self.name!r} a schema with the fields that the query needs")
 
     def without_errors(self, table: pa.Table) -> pa.Table:
         """Drop the `error` column, and restore the field names that a scan without that column would use."""
@@ -395,6 +405,7 @@ class InputSchema:
         scanned = table.schema
         # Concatenating with empty tables orders the columns, adds the missing ones and unifies their types.
         table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
+        self._require_same_types(known, table.schema)
         self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
 
         # A field named like a metadata column is read as `value.NAME`, but is stored under its own name.

@@ -47,13 +47,6 @@ class _CallState(NamedTuple):
     key_spans: pa.Table
 
 
-class StateSamples(NamedTuple):
-    """The state rows that a call receives, without and with some rows of other keys."""
-
-    given: Tables
-    with_hidden: Tables
-
-
 class StateStore:
     """The current rows of a pipeline's `state` inputs."""
 
@@ -98,22 +91,29 @@ class StateStore:
             self._apply_result(name, call, rows, spans, result)
         return results
 
-    def with_hidden_rows(self, call: Call, empty_inputs: Tables, limit: int) -> StateSamples:
-        """Return the state rows that a call receives, without and with up to `limit` rows of other keys per state."""
-        visible_rows = {}
-        with_hidden = {}
+    def visible_rows(self, call: Call, empty_inputs: Tables) -> Tables:
+        """Return the rows of each state that a call receives."""
+        return {name: self._rows_for_call(name, call, empty_inputs).rows for name in self.rows}
+
+    def hidden_rows(self, call: Call, empty_inputs: Tables, limit: int) -> Tables:
+        """Return up to `limit` rows of each state that a call does not receive because it lacks their keys.
+
+        States without such rows are omitted.
+        """
+        hidden = {}
         for name, state in self.rows.items():
-            visible_rows[name] = self._rows_for_call(name, call, empty_inputs).rows
-            with_hidden[name] = visible_rows[name]
-            if self._is_keyed(name, empty_inputs):
-                call_keys = self._keys_and_times(name, call)
-                sampled_rows = state.sample(limit)
-                is_in_call = pc.is_in(sampled_rows[KEY], call_keys[KEY].combine_chunks())
-                is_expired = state.is_expired(sampled_rows, pc.max(call_keys[TIME]))
-                with_hidden[name] = pa.concat_tables(
-                    [visible_rows[name], sampled_rows.filter(pc.invert(pc.or_(is_in_call, is_expired)))]
-                )
-        return StateSamples(visible_rows, with_hidden)
+            # If the inputs lack the key columns, a call receives the whole state.
+            if not self._is_keyed(name, empty_inputs):
+                continue
+
+            call_keys = self._keys_and_times(name, call)
+            rows = state.sample(limit)
+            rows = rows.filter(pc.invert(pc.is_in(rows[KEY], call_keys[KEY].combine_chunks())))
+            # An expired row stays stored until the next sweep, but no call would receive it.
+            rows = rows.filter(pc.invert(state.is_expired(rows, pc.max(call_keys[TIME]))))
+            if rows.num_rows:
+                hidden[name] = rows
+        return hidden
 
     def current(self) -> Tables:
         """Return all rows that have not expired."""

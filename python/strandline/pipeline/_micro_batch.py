@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import warnings
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -138,21 +137,29 @@ class MicroBatchLoop:
 
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
-        # Poll often enough to detect an idle timeout to within a tenth of its length.
-        longest_wait = math.inf if self.idle_tracker is None else max(POLL, self.idle_tracker.timeout / 10)
         is_dormant = False
-        while (seconds := self.take(is_dormant=is_dormant)) is not None:
-            is_dormant = False
-            self.context.pause(seconds)
-            if self.has_caught_up and not seconds:
-                # Wake up on a timer if wall-clock time can close open windows, since no record signals that.
-                is_timed = self.idle_tracker is not None and self.idle_tracker.idle_partitions and self.windows.waiting
-                poll_interval = POLL_INTERVAL if is_timed else arrivals.poll_interval
-                arrivals.wait(self.input_ends.seen_ends(), min(longest_wait, poll_interval))
-                is_dormant = arrivals.poll_interval == MAX_POLL_INTERVAL
+        while (rest_seconds := self.take(is_dormant=is_dormant)) is not None:
+            self.context.pause(rest_seconds)
+
+            # Records have probably arrived during a rest, so wait for them only if the micro-batch earned none.
+            must_wait = self.has_caught_up and rest_seconds == 0
+            if must_wait:
+                arrivals.wait(self.input_ends.seen_ends(), self._max_wait(arrivals))
+            # `arrivals` raises its polling interval to the maximum after many waits without a record.
+            is_dormant = must_wait and arrivals.poll_interval == MAX_POLL_INTERVAL
 
             self.writer.heartbeat()
             self.context.ownership.check_if_superseded()
+
+    def _max_wait(self, arrivals: Arrivals) -> float:
+        """Return how many seconds to wait for a record. No record signals the events of idle detection."""
+        if self.idle_tracker is None:
+            return arrivals.poll_interval
+
+        # Detect an idle timeout to within a tenth of its length.
+        idle_precision = max(POLL, self.idle_tracker.timeout / 10)
+        wall_clock_closes_windows = self.idle_tracker.idle_partitions and self.windows.waiting
+        return min(idle_precision, POLL_INTERVAL if wall_clock_closes_windows else arrivals.poll_interval)
 
     def take(self, *, is_dormant: bool = False) -> float | None:
         """Run one micro-batch. Return the minimum seconds until the next one, or `None` at the end of the run.

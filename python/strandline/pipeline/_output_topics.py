@@ -79,11 +79,21 @@ class OutputTopics:
             self._checked_at[topic] = context.now()
 
         if topic in self._writer.recreated:
+            if not context.spec.has_explicit_start:
+                raise self._lost_results(topic)
             self._writer.recreated.remove(topic)
             advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
             effect = f"The recreated topic receives only new results: {advice}"
             LOG.warning("%s found that its output topic %s was deleted. %s", context.reporter.title, topic, effect)
         return self._marks_by_topic[topic]
+
+    def _lost_results(self, topic: str) -> PipelineError:
+        problem = f"its output topic {topic} was deleted, so it lacks the earlier results"
+        advice = (
+            "call reset(clear=True) to recompute all outputs if no other producer writes to them, or define the "
+            'pipeline with start="latest" to resume from its checkpoint without those results'
+        )
+        return PipelineError(f"pipeline {self._context.spec.name!r} has stopped, because {problem}: {advice}")
 
     def _would_duplicate(self, topic: str) -> PipelineError:
         problem = f"topic {topic} already contains records that it has not written, so results could be duplicated"

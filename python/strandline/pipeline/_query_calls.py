@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import warnings
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
 from strandline._base.arrow import empty_table
 from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._input_schema import search_all
+from strandline.pipeline._inputs import by_partition
+from strandline.pipeline._merge import merged, ranked
 from strandline.pipeline._outputs import note_key
+from strandline.pipeline._partition_buffer import ERROR
 from strandline.pipeline._query import NO_TOPIC, column_errors
+from strandline.pipeline._read_budget import MIN_BATCH_BYTES
+from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._windows import Call
 from strandline.pipeline._writer import TopicResult
@@ -56,6 +62,8 @@ class QueryCalls:
         self.has_called_query = False
         # Also set by a trial run on empty inputs.
         self._has_tried_query = False
+        # Each input's saved partitions, if an earlier run has called the query.
+        self._saved_partitions = state["windows"]["lanes"] if "windows" in state and not state["origin"] else {}
 
     def read_tables(self) -> None:
         """Read the `table` inputs up to their ends."""
@@ -99,10 +107,33 @@ class QueryCalls:
             error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
             raise QueryFailed(error) from None
 
+        if not self.has_called_query and self._saved_partitions and (count := self.batching_check.rows_to_reread(call)):
+            self.batching_check.note_earlier_rows(self._last_rows_of_earlier_run(count))
         self.batching_check.check(call, results, empty_inputs, run)
         self.has_called_query = True
         self._has_tried_query = True
         return [TopicResult(topic, table) for topic, table in results.items() if table.num_rows]
+
+    def _last_rows_of_earlier_run(self, count: int) -> Call:
+        """Reread up to `count` offsets before the checkpoint in each partition, within a small byte limit."""
+        assert self._spec.sql is not None
+        rows: dict[str, list[pa.Table]] = {name: [] for name in self._spec.rows}
+        for name, partitions in self._saved_partitions.items():
+            reader = self._readers[name]
+            ranges = {}
+            for partition, (log_start, _) in reader.cursor.known_ranges.items():
+                end = partitions.get(str(partition), {}).get("last", -1) + 1
+                if log_start < end:
+                    ranges[partition] = max(log_start, end - count), end
+            if not ranges:
+                continue
+
+            # The records may have been deleted since, or may precede the start position and be undecodable.
+            with suppress(errors.OffsetOutOfRangeError, PipelineError):
+                table = reader.read_within(ranges, MIN_BATCH_BYTES, MIN_BATCH_BYTES).rows
+                if parts := [ranked(part) for _, part in by_partition(table.filter(table[ERROR].is_null()))]:
+                    rows[name] = [merged(parts, self._spec.sql.columns)]
+        return Call(rows)
 
     def try_query(self) -> None:
         """Run the SQL on empty inputs to report errors early, because the first window may not close for a day."""

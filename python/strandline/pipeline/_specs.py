@@ -305,6 +305,20 @@ class Spec:
         return any(rows.before or rows.after for rows in self.rows.values())
 
     @property
+    def accepts_deleted_records(self) -> bool:
+        """Whether `start="earliest"` asks for the records that remain, even if a margin or a table needs others."""
+        return self.has_explicit_start and isinstance(self.start, str) and self.start == "earliest"
+
+    def may_read(self, field_name: str) -> bool:
+        """Return whether the query may use an input's field. A function or `SELECT *` may use any."""
+        if self.sql is None or self.sql.columns is None:
+            return True
+        # `columns=` can give the field any name.
+        sources: list[Rows | Table] = [*self.rows.values(), *self.tables.values()]
+        is_renamed = any(source.options["columns"] for source in sources)
+        return is_renamed or not self.sql.columns.isdisjoint({field_name.lower(), f"value.{field_name.lower()}"})
+
+    @property
     def previous_inputs(self) -> dict[str, Rows]:
         """The inputs that have `previous=`."""
         return {name: rows for name, rows in self.rows.items() if rows.previous}

@@ -66,14 +66,20 @@ def check_inputs(spec: Spec, client: Connected, until: str | None) -> None:
 
 
 def check_tables(spec: Spec, client: Connected) -> None:
-    """Warn about tables that have time-based retention, if they are the pipeline's output or have lost records."""
+    """Reject tables that have lost records to retention, and warn if the pipeline's own output is going to."""
     for name, table in spec.tables.items():
         if (retention := retention_of(client, table.topic)) is None:
             continue
-        if table.topic == spec.output or any(client.topic(table.topic).earliest_offsets()):
-            message = (
-                f"retention.ms for topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
+
+        message = f"retention.ms for topic {table.topic} is {retention}, so table {name!r} of pipeline {spec.name!r}"
+        has_lost_records = any(client.topic(table.topic).earliest_offsets())
+        if has_lost_records and not spec.accepts_deleted_records:
+            advice = (
+                "set cleanup.policy to compact and send those keys again, or define the pipeline with "
+                'start="earliest" to use the records that remain'
             )
+            raise PipelineError(f"{message} has lost the keys that did not change: {advice}")
+        if has_lost_records or table.topic == spec.output:
             warnings.warn(f"{message} loses keys that do not change: set cleanup.policy to compact", stacklevel=1)
 
 

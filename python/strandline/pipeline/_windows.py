@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import integer
+from strandline._base.arrow import integer, text
 from strandline.pipeline._fields import concat
 from strandline.pipeline._merge import RANK, merged
 from strandline.pipeline._partition_buffer import (
@@ -336,8 +336,9 @@ class Windows:
         else:
             rows = rows.combine_chunks()
             reasons, clocks = buffer.check(rows, self.spec.grid, self.spec.lateness_limit, marks)
+            self._require_times(key, rows, reasons)
             if self.spec.accepts_any_order:
-                self._require_countable(key, rows, reasons)
+                self._require_open_windows(key, rows, reasons)
             accepted = rows.drop_columns([column for column in rows.column_names if column.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
 
@@ -345,29 +346,40 @@ class Windows:
         self._buffer_rows(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
         return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
 
-    def _require_countable(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
-        """Raise if a new row has no event time, or belongs to a closed window. No argument permits omitting it."""
-        spec = self.spec
+    def _error_for(self, key: PartitionId, offset: int, problem: str) -> PipelineError:
         name, partition = key
-        source = spec.rows[name]
+        record = f"the record at offset {offset} of {self.spec.rows[name].topic}-{partition}"
+        return PipelineError(f"pipeline {self.spec.name!r} cannot count {record}, because {problem}")
+
+    def _require_times(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
+        """Raise if a new row's event time is missing or in the future, unless the input's `errors` permits that."""
+        name, _ = key
+        source = self.spec.rows[name]
+        if source.options["errors"] != "raise" or reasons.null_count == len(reasons):
+            return
+
         is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked_offset))
+        problems = {
+            NO_TIME: f"it has no event time in {source.time!r}",
+            TOO_EARLY: f"its event time in {source.time!r} is {TOO_EARLY}",
+        }
+        for reason, problem in problems.items():
+            if len(offsets := rows[OFFSET].filter(pc.and_(is_new, pc.equal(reasons, text(reason))))):
+                advice = f'pass errors="reject" to input {name!r} to write such records to {self.spec.rejected_topic}'
+                raise self._error_for(key, offsets[0].as_py(), f"{problem}: correct time= or unit=, or {advice}")
 
-        def error_for(offsets: Any, problem: str) -> PipelineError:
-            record = f"the record at offset {offsets[0].as_py()} of {source.topic}-{partition}"
-            return PipelineError(f"pipeline {spec.name!r} cannot count {record}, because {problem}")
-
-        if source.options["errors"] == "raise" and reasons.null_count < len(reasons):
-            timeless = rows[OFFSET].filter(pc.and_(is_new, reasons.is_valid()))
-            if len(timeless):
-                advice = f'pass errors="reject" to input {name!r} to write such records to {spec.rejected_topic}'
-                raise error_for(timeless, f"it has no event time in {source.time!r}: correct time=, or {advice}")
-
+    def _require_open_windows(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
+        """Raise if a new row belongs to a closed window. Without `lateness`, no argument permits omitting it."""
+        spec = self.spec
+        name, _ = key
+        source = spec.rows[name]
         if self.closed is None:
             return
         is_closed = pc.less(rows[TIME], integer(self.closed + spec.after(name)))
         if self.start.begin > NEVER:
             # The start position excludes these rows.
             is_closed = pc.and_(is_closed, pc.greater_equal(rows[TIME], integer(self.start.begin - source.before)))
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked_offset))
         late = rows[OFFSET].filter(pc.and_(pc.and_(is_new, reasons.is_null()), is_closed))
         if len(late):
             advice = (
@@ -378,7 +390,7 @@ class Windows:
             problem = "it is late for a window that an earlier run has closed"
             if spec.has_implicit_window:
                 problem = "an earlier run has processed rows with a later event time"
-            raise error_for(late, f"{problem}: {advice}")
+            raise self._error_for(key, late[0].as_py(), f"{problem}: {advice}")
 
     def _buffer_rows(self, key: PartitionId, rows: pa.Table) -> None:
         held = self.buffers[key].held
