@@ -26,7 +26,7 @@ from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline import errors
-from strandline._base.arguments import convert, older_names
+from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
@@ -68,12 +68,9 @@ if TYPE_CHECKING:
     )
 
 
-__all__ = ["LivePipeline", "Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
-
-LivePipeline = Run
+__all__ = ["Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "state", "table"]
 
 
-@older_names(key="key_format", value="value_format")
 def rows(
     topic: TopicName,
     *,
@@ -187,7 +184,6 @@ def _with_previous(source: Rows, previous: int, by: str | list[str] | None) -> R
     return replace(source, previous=int(previous), by=[] if by is None else _column_names("by", by))
 
 
-@older_names(value="value_format")
 def table(
     topic: TopicName,
     *,

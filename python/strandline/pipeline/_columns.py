@@ -10,7 +10,6 @@ import pyarrow.compute as pc
 
 from strandline._base.times import is_text, is_time, looks_like_seconds, millis_of, parse_times
 from strandline._sql import query_columns
-from strandline._sql.hints import MOVED_COLUMNS
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
@@ -47,7 +46,7 @@ def _required_column(name: str, table: pa.Table, column: str, purpose: str, lack
     if resolved is None and not lacks_fields:
         known = ", ".join(visible(table).column_names)
         problem = f"input {name!r} has no column {column!r} {purpose}"
-        raise PipelineError(f"{problem}: its columns are {known}. {MOVED_COLUMNS}")
+        raise PipelineError(f"{problem}: its columns are {known}")
     return resolved
 
 
