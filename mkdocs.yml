@@ -74,6 +74,7 @@ nav:
       - stream-processing/pipelines.md
       - stream-processing/event-time.md
       - stream-processing/streaming-joins.md
+      - stream-processing/time-series.md
       - stream-processing/stateful-pipelines.md
       - stream-processing/exports.md
       - stream-processing/postgresql-cdc.md
