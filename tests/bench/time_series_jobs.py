@@ -4,7 +4,7 @@ time_series_jobs.py [--rows COUNT]... [--only JOB]... [--runs COUNT]
 
 The input is COUNT ticks of 200 symbols: four quotes for each trade, as Avro with zstd in 4 partitions. The default is
 3 and 30 million rows. Each figure is the CPU time of this process, which also runs the broker, so it includes the
-broker's work over a socket too. polars reads the same rows from Parquet, and writes the results of a pipeline to Parquet.
+broker's work over a socket too. polars reads the same rows from Parquet, and writes a pipeline's results to Parquet.
 """
 
 import argparse

@@ -139,6 +139,19 @@ def between(rows: pa.Table, start: int, end: int = ENDLESS) -> pa.Table:
     return rows.filter(is_within(rows[TIME], start, end))
 
 
+def view_between(rows: pa.Table, start: int, end: int) -> pa.Table:
+    """Like `between`, but slice rows that are in time order. The result may keep the other rows in memory."""
+    times = rows[TIME]
+    if times.null_count or not is_sorted(times):
+        return between(rows, start, end)
+    return rows[count_before(times, start) : count_before(times, end)]
+
+
+def is_sorted(values: Any) -> bool:
+    """Return whether a column is in ascending order, ignoring comparisons with nulls."""
+    return bool(pc.all(pc.less_equal(values[:-1], values[1:])).as_py())
+
+
 def is_within(numbers: Any, start: int, end: int) -> Any:
     """Return a mask for `start <= numbers < end`."""
     return pc.and_(pc.greater_equal(numbers, integer(start)), pc.less(numbers, integer(end)))
@@ -207,6 +220,15 @@ class PartitionBuffer:
     def is_ahead_by(self, row_count: int, byte_count: int) -> bool:
         """Return whether either amount has been read since this partition was last the slowest."""
         return self.rows_ahead >= row_count or self.bytes_ahead >= byte_count
+
+    def limit_lead_to_held_rows(self) -> None:
+        """Stop counting rows as ahead once their windows have closed.
+
+        With short windows, only one partition is the slowest at a time, so each read would otherwise cover only one.
+        """
+        self.rows_ahead = min(self.rows_ahead, sum(table.num_rows for table in self.held))
+        if self.bytes_ahead:
+            self.bytes_ahead = min(self.bytes_ahead, sum(table.nbytes for table in self.held))
 
     def state(self, closed: int) -> dict[str, Any]:
         """Return the data to save in the checkpoint. Buffered rows before the time `closed` are only margin rows."""

@@ -28,10 +28,10 @@ from strandline.pipeline import _untyped as untyped
 from strandline.pipeline._duck import durations, for_sql, relation_to_table
 from strandline.pipeline._fields import at_path, concat
 from strandline.pipeline._outputs import with_placeholders
-from strandline.pipeline._partition_buffer import END, INTERNAL_PREFIX, TIME, floor, visible
+from strandline.pipeline._partition_buffer import END, INTERNAL_PREFIX, TIME, floor, is_sorted, visible
 from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError
 from strandline.pipeline._sql import parsed
-from strandline.pipeline._time_order import in_time_order, is_sorted, with_time_columns_only
+from strandline.pipeline._time_order import in_time_order, with_time_columns_only
 from strandline.pipeline._windows import in_their_windows
 from strandline.scan._arrays import has
 

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import combined
-from strandline.pipeline._partition_buffer import END, EXACT, INTERNAL_PREFIX, START, TIME
+from strandline.pipeline._partition_buffer import END, EXACT, INTERNAL_PREFIX, START, TIME, is_sorted
 
 if TYPE_CHECKING:
     from strandline.pipeline._specs import Rows
@@ -18,11 +18,6 @@ def with_time_columns_only(table: pa.Table) -> pa.Table:
     """Drop the internal columns, except those that assign rows to windows and order them."""
     kept = (TIME, EXACT, START, END)
     return table.select([name for name in table.column_names if name in kept or not name.startswith(INTERNAL_PREFIX)])
-
-
-def is_sorted(values: Any) -> bool:
-    """Return whether a column is in ascending order, ignoring comparisons with nulls."""
-    return bool(pc.all(pc.less_equal(values[:-1], values[1:])).as_py())
 
 
 def in_time_order(source: Rows, table: pa.Table) -> pa.Table:

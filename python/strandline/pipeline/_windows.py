@@ -37,6 +37,7 @@ from strandline.pipeline._partition_buffer import (
     floor,
     is_within,
     plausible_times,
+    view_between,
 )
 from strandline.pipeline._previous import PreviousRows, last_rows
 from strandline.pipeline._specs import PipelineError
@@ -111,7 +112,9 @@ class Call:
                 timed = (ordering_times(spec, self, table) for table in tables)
                 parts = (table.filter(is_within(times, start, end)) for table, times in timed)
             else:
-                parts = (between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables)
+                parts = (
+                    view_between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables
+                )
             rows[name] = [part for part in parts if part.num_rows]
 
         previous = {}
@@ -537,3 +540,4 @@ class Windows:
         for (name, _), buffer in self.buffers.items():
             kept = (between(table, closed - self.spec.rows[name].before) for table in buffer.held)
             buffer.held = [table for table in kept if table.num_rows]
+            buffer.limit_lead_to_held_rows()
