@@ -142,7 +142,9 @@ class Stream:
         InvalidRequestError
             If a partition is not assigned.
         """
-        self._end_merge()
+        # `on_assign` may position the stream before a merge has read anything.
+        if self._merge is not None and self._merge.has_read_rows:
+            self._end_merge()
         self._native.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
 
     def pause(self, partitions: Numbers | None = None) -> None:
@@ -314,7 +316,7 @@ def merge(
     from strandline._merging.reader import MergeOptions, OrderedMerge
 
     def read(indexes: list[int], timeout: float) -> tuple[int, pyarrow.RecordBatch] | None:
-        found = _next([distinct_streams[index] for index in indexes], timeout)
+        found = _next([distinct_streams[index] for index in indexes], timeout, ordered.check_not_stopped)
         return None if found is None else (distinct_streams.index(found[0]), found[1])
 
     options = MergeOptions(
@@ -324,9 +326,8 @@ def merge(
         idle=None if idle is None else convert.duration("idle", idle),
         pace=pace,
     )
-    return _in_time_order(
-        distinct_streams, OrderedMerge([stream._native for stream in distinct_streams], read, options)
-    )
+    ordered = OrderedMerge([stream._native for stream in distinct_streams], read, options)
+    return _in_time_order(distinct_streams, ordered)
 
 
 def _in_time_order(streams: list[Stream], ordered: OrderedMerge) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:
@@ -363,16 +364,19 @@ def _in_turn(open_streams: list[Stream]) -> Iterator[tuple[Stream, pyarrow.Recor
                 yield stream_and_batch
 
 
-def _next(streams: list[Stream], timeout: float | None) -> tuple[Stream, pyarrow.RecordBatch] | None:
+def _next(
+    streams: list[Stream], timeout: float | None, before_read: Callable[[], object] = bool
+) -> tuple[Stream, pyarrow.RecordBatch] | None:
     """Return the next batch from any of the streams, or `None` on timeout or when a stream reaches its end.
 
-    Rebalances run their callbacks, but do not end the wait.
+    Rebalances run their callbacks, but do not end the wait. `before_read` is called after the callbacks.
     """
     started_at = monotonic()
     remaining = timeout
     while True:
         for stream in streams:
             stream._run_callbacks()
+        before_read()
 
         index, batch = NativeStream.next([stream._native for stream in streams], remaining)
         stream = streams[index]

@@ -114,6 +114,11 @@ class OrderedMerge:
         # The event time and the monotonic time of the first row of a paced merge.
         self._pace_origin: tuple[int, float] | None = None
 
+    @property
+    def has_read_rows(self) -> bool:
+        """Whether any stream has returned rows."""
+        return bool(self._last_row_at)
+
     def batches(self) -> Iterator[tuple[int, pa.RecordBatch]]:
         """Yield each stream's index with its next rows, until all streams have ended or are closed."""
         self._inputs = [_Input(stream, stream.ends, stream.positions) for stream in self._streams]
@@ -145,6 +150,7 @@ class OrderedMerge:
                 raise
             found = None
         self._polled_seconds += monotonic() - started_at
+        self.check_not_stopped()
 
         if found is not None:
             self._add(*found)
@@ -175,7 +181,7 @@ class OrderedMerge:
         if not (assigned := {name.partition for name in source.native.assignment() or []}):
             return
 
-        if source.assigned not in (None, assigned) and self._last_row_at:
+        if source.assigned not in (None, assigned) and self.has_read_rows:
             problem = f"group {source.native.group_id!r} has reassigned the partitions of {source.native.topic!r}"
             advice = "call merge again to continue with the new partitions, and give each merge its own group"
             raise InvalidRequestError(f"{problem} during a merge in event time order: {advice}")
@@ -209,8 +215,13 @@ class OrderedMerge:
                 continue
 
             yield index, rows
-            if self._is_stopped:
-                raise InvalidRequestError("this merge has ended, because one of its streams was read or moved since")
+            self.check_not_stopped()
+
+    def check_not_stopped(self) -> None:
+        """Raise if the caller or a rebalance callback has taken back a stream."""
+        if self._is_stopped:
+            problem = "this merge has ended, because one of its streams was read or moved separately"
+            raise InvalidRequestError(f"{problem}: call merge again to continue")
 
     def _note_final_positions(self, index: int) -> None:
         """Remember the positions of a closed stream, before its buffered rows are discarded."""

@@ -119,6 +119,34 @@ def pipeline_outputs() -> list[object]:
     return [flights.height, first, first, "Pipeline 'delays': COUNTS", (days.height, flights.height, 0)]
 
 
+def time_series_outputs() -> list[object]:
+    """Compute the time series notebook's expected outputs using only polars."""
+    hour = pl.col("time_hour").str.to_datetime(time_zone="UTC")
+    weather = pl.read_csv(demo.source().with_name("weather.csv"), null_values="NA", infer_schema_length=None)
+    weather = weather.filter(month=1).select("origin", "temp", "visib", ts=hour).sort("ts", "origin")
+    with zipfile.ZipFile(demo.source()) as archive:
+        flights = pl.read_csv(archive.read("flights.csv"), null_values="NA", n_rows=27_004)
+    flights = flights.with_columns(ts=hour + pl.duration(minutes="minute")).sort("ts", maintain_order=True)
+    joined = flights.join_asof(weather, on="ts", by="origin", check_sortedness=False)
+
+    is_history = pl.col("ts") < dt.datetime(2013, 1, 21, tzinfo=dt.timezone.utc)
+    is_foggy = pl.col("visib") < 1
+    temp = pl.col("temp")
+    day = weather.filter(pl.col("ts").dt.date() == dt.date(2013, 1, 13))
+    bars = day.group_by("origin").agg(open=temp.first(), high=temp.max(), low=temp.min(), close=temp.last())
+    delays = joined.filter(is_history).group_by(fog=is_foggy).agg(delay=pl.col("dep_delay").mean().round(1))
+    warmest = temp.rolling_mean(24, min_samples=1).max().round(1)
+    return [
+        (weather.height, flights.height),
+        day.head(3),
+        bars.sort("origin"),
+        delays.sort("fog"),
+        weather.filter(is_history).group_by("origin").agg(warmest=warmest).sort("origin"),
+        joined.filter(is_history, is_foggy).height,
+        joined.filter(~is_history, is_foggy).select("origin", "flight").head(3).rows(),
+    ]
+
+
 def postgres_outputs() -> list[object]:
     first = {"Ada": 100, "Grace": 50, "Linus": 70}
     return [
@@ -138,6 +166,7 @@ SHOWN = {
     "explore_a_data_dir": data_dir_outputs,
 }
 SHOWN["pipeline"] = pipeline_outputs
+SHOWN["time_series"] = time_series_outputs
 SHOWN["postgres"] = postgres_outputs
 
 
@@ -148,7 +177,7 @@ def expected(path: Path) -> list[str]:
 
 def comparable(outputs: list[str]) -> list[str]:
     """Normalize outputs by dropping figures and masking disk sizes, which depend on how records were batched."""
-    texts = [text.strip() for text in outputs if text.strip() and not text.startswith("<Figure")]
+    texts = [text.strip() for text in outputs if text.strip() and not text.startswith(("<Figure", "Figure("))]
     texts = [re.sub(r"\S+\.log is valid up to byte \d+ of \d+", "SEGMENT", text) for text in texts]
     # A running job's counts depend on when it is displayed.
     texts = [re.sub(r"^((?:Pipeline|View|Capture) '\w+': )(?!failed|stopped).*", r"\1COUNTS", text) for text in texts]
