@@ -53,31 +53,38 @@ class Stream:
     you have processed that batch.
     """
 
-    __slots__ = ("_callbacks", "_merge", "_native", "_pyarrow")
+    __slots__ = ("_callbacks", "_handle", "_merge", "_pyarrow")
 
     def __init__(self, native: NativeStream, callbacks: Sequence[_Callback] = (None, None, None)) -> None:
         """Wrap the result of `Topic.stream`, with its `on_assign`, `on_revoke` and `on_lost`."""
         on_assign, on_revoke, on_lost = callbacks
         self._callbacks = (on_assign, on_revoke, on_lost or on_revoke)
-        self._native = native
+        self._handle = native
         # The merge in event time order that has read ahead in this stream, if any.
         self._merge: OrderedMerge | None = None
         self._pyarrow = needs("pyarrow", "Topic.stream")
 
     @property
+    def _native(self) -> NativeStream:
+        """The native stream, ready to commit the rows returned so far. `Transaction.send_offsets` reads this too."""
+        if self._merge is not None:
+            self._merge.limit_commits()
+        return self._handle
+
+    @property
     def topic(self) -> str:
         """The topic name."""
-        return self._native.topic
+        return self._handle.topic
 
     @property
     def group_id(self) -> str | None:
         """The consumer group ID, or `None` if the stream has no group."""
-        return self._native.group_id
+        return self._handle.group_id
 
     @property
     def columns(self) -> list[str]:
         """The column names."""
-        return [name for name, _ in self._native.columns]
+        return [name for name, _ in self._handle.columns]
 
     @property
     def schema(self) -> pyarrow.Schema:
@@ -96,17 +103,17 @@ class Stream:
         Pass this as the `start` of a later stream to resume from here. It can be saved as JSON. In a
         consumer group, another member's partitions have the last position that this stream knows.
         """
-        if self._merge is not None and self._merge.controls(self._native):
-            return self._merge.positions_of(self._native)
-        return self._native.positions
+        if self._merge is not None and self._merge.controls(self._handle):
+            return self._merge.positions_of(self._handle)
+        return self._handle.positions
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema in a capsule."""
-        return self._native.schema()
+        return self._handle.schema()
 
     def assignment(self) -> list[TopicPartition]:
         """Return the assigned partitions, or an empty list if another thread is reading the stream."""
-        return self._native.assignment() or []
+        return self._handle.assignment() or []
 
     def poll(self, timeout: Duration | None = 1.0) -> pyarrow.RecordBatch | None:
         """Return the next batch, or a partial batch if the timeout expires first.
@@ -127,7 +134,7 @@ class Stream:
 
     def latest_offsets(self) -> dict[int, int]:
         """Return the offset that follows the last readable record in each partition."""
-        return self._native.end_offsets()
+        return self._handle.end_offsets()
 
     def seek(self, offsets: Mapping[int, int] | Mapping[str, int]) -> None:
         """Seek to the given offsets, for example to reprocess records after an aborted transaction.
@@ -145,7 +152,7 @@ class Stream:
         # `on_assign` may position the stream before a merge has read anything.
         if self._merge is not None and self._merge.has_read_rows:
             self._end_merge()
-        self._native.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
+        self._handle.seek({int(key) if isinstance(key, str) else key: offset for key, offset in offsets.items()})
 
     def pause(self, partitions: Numbers | None = None) -> None:
         """Stop returning rows from the given partitions until they are resumed.
@@ -159,7 +166,7 @@ class Stream:
             numbers = [assigned.partition for assigned in self.assignment()]
         else:
             numbers = convert.numbers("partitions", partitions)
-        self._native.set_paused(numbers, paused=True)
+        self._handle.set_paused(numbers, paused=True)
 
     def resume(self, partitions: Numbers | None = None) -> None:
         """Resume reading from paused partitions.
@@ -170,11 +177,11 @@ class Stream:
             Partitions to resume. Defaults to all paused partitions.
         """
         numbers = self.paused() if partitions is None else convert.numbers("partitions", partitions)
-        self._native.set_paused(numbers, paused=False)
+        self._handle.set_paused(numbers, paused=False)
 
     def paused(self) -> list[int]:
         """Return the paused partitions."""
-        return sorted(self._native.paused())
+        return sorted(self._handle.paused())
 
     def commit(self) -> None:
         """Commit the offsets of all records returned so far.
@@ -184,8 +191,6 @@ class Stream:
         InvalidRequestError
             If the stream has no `group_id`.
         """
-        if self._merge is not None:
-            self._merge.limit_commits()
         self._native.commit()
 
     def close(self) -> None:
@@ -193,11 +198,11 @@ class Stream:
 
         Calling this method again has no effect.
         """
-        self._native.close()
+        self._handle.close()
 
     def __iter__(self) -> Iterator[pyarrow.RecordBatch]:
         """Return an iterator over the batches."""
-        return self._native.watch(self)
+        return self._handle.watch(self)
 
     def __next__(self) -> pyarrow.RecordBatch:
         """Wait for the next batch."""
@@ -208,11 +213,11 @@ class Stream:
         if self._merge is not None:
             self._merge.stop()
         # A closed stream cannot seek back, so the merge keeps providing its positions.
-        if not self._native.closed[1]:
+        if not self._handle.closed[1]:
             self._merge = None
 
     def _run_callbacks(self) -> None:
-        while any(self._callbacks) and (rebalance := self._native.next_rebalance()) is not None:
+        while any(self._callbacks) and (rebalance := self._handle.next_rebalance()) is not None:
             kind, partitions = rebalance
             if (callback := self._callbacks[kind]) is not None:
                 callback(partitions)
@@ -233,7 +238,7 @@ class Stream:
     def __repr__(self) -> str:
         """Show the topic, the group and the columns."""
         group = "" if self.group_id is None else f" in group '{self.group_id}'"
-        _, closed = self._native.closed
+        _, closed = self._handle.closed
         state = "closed; " if closed else ""
         return f"<Stream of '{self.topic}'{group}: {state}{', '.join(self.columns)}>"
 
@@ -326,7 +331,7 @@ def merge(
         idle=None if idle is None else convert.duration("idle", idle),
         pace=pace,
     )
-    ordered = OrderedMerge([stream._native for stream in distinct_streams], read, options)
+    ordered = OrderedMerge([stream._handle for stream in distinct_streams], read, options)
     return _in_time_order(distinct_streams, ordered)
 
 
@@ -351,13 +356,13 @@ def _in_turn(open_streams: list[Stream]) -> Iterator[tuple[Stream, pyarrow.Recor
             stream_and_batch = _next(open_streams, timeout=None)
         except ClosedError:
             # `closed[0]` means that the user closed the stream. Any other closure, such as the client's, is an error.
-            still_open = [stream for stream in open_streams if not stream._native.closed[0]]
+            still_open = [stream for stream in open_streams if not stream._handle.closed[0]]
             if still_open == open_streams:
                 raise
             open_streams = still_open
         else:
             if stream_and_batch is None:
-                open_streams = [stream for stream in open_streams if not stream._native.is_at_end]
+                open_streams = [stream for stream in open_streams if not stream._handle.is_at_end]
             else:
                 # Move this stream to the back, so that the others are read first next time.
                 open_streams.append(open_streams.pop(open_streams.index(stream_and_batch[0])))
@@ -378,11 +383,11 @@ def _next(
             stream._run_callbacks()
         before_read()
 
-        index, batch = NativeStream.next([stream._native for stream in streams], remaining)
+        index, batch = NativeStream.next([stream._handle for stream in streams], remaining)
         stream = streams[index]
         if batch is not None:
             return stream, stream._pyarrow.record_batch(batch)
-        if stream._native.is_at_end:
+        if stream._handle.is_at_end:
             return None
 
         if timeout is not None:

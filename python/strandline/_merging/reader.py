@@ -75,6 +75,11 @@ class _Input:
     final_positions: dict[int, int] | None = None
     late_count: int = 0
 
+    @property
+    def is_joining(self) -> bool:
+        """Whether the stream is waiting for its group's first assignment."""
+        return self.native.group_id is not None and self.assigned is None and not self.has_ended
+
     def open_partitions(self) -> list[int]:
         """Return the partitions that may return more rows."""
         if self.has_ended:
@@ -125,6 +130,8 @@ class OrderedMerge:
         read_order = list(range(len(self._inputs)))
         while read_order:
             self._read_next(read_order)
+            is_joining = any(source.is_joining for source in self._inputs)
+            self._poll_ended_members(min_interval=0 if is_joining else _MAX_UNREAD)
             # Rotate the streams, so that a busy one cannot starve the others.
             read_order = [index for index in [*read_order[1:], read_order[0]] if not self._inputs[index].has_ended]
 
@@ -158,6 +165,18 @@ class OrderedMerge:
             self._check_assignment(source)
             source.positions = source.native.positions
             source.has_ended = source.native.is_at_end or source.native.closed[0]
+
+    def _poll_ended_members(self, *, min_interval: float) -> None:
+        """Read the group members that are at their end, so that they commit, and do not hold up a rebalance."""
+        for index, source in enumerate(self._inputs):
+            is_member = source.native.group_id is not None and not source.native.closed[0]
+            if source.has_ended and is_member and source.read_at + min_interval <= self._polled_seconds:
+                source.read_at = self._polled_seconds
+                self.limit_commits()
+                # A rebalance can make the stream repeat rows, which have all been buffered before.
+                while self._read([index], _POLL) is not None:
+                    pass
+                self._check_assignment(source)
 
     def _add(self, index: int, batch: pa.RecordBatch) -> None:
         source = self._inputs[index]
@@ -201,8 +220,6 @@ class OrderedMerge:
         if release is None:
             return
 
-        # The caller may commit in a transaction after any batch.
-        self.limit_commits()
         pace = self._options.pace
         for index, rows, time in release.batches(splits_times=pace is not None):
             if pace is not None:
@@ -291,11 +308,8 @@ class OrderedMerge:
             )
 
     def _finish(self) -> None:
-        self.limit_commits()
-        for index, source in enumerate(self._inputs):
-            if source.native.group_id is not None and not source.native.closed[0]:
-                # A stream commits automatically only when it is read. It is at its end, so this returns no rows.
-                self._read([index], 0)
+        self._poll_ended_members(min_interval=0)
+        for source in self._inputs:
             if source.late_count > 1:
                 message = f"merge has skipped {source.late_count:,} late rows of topic {source.native.topic!r}"
                 warnings.warn(message, stacklevel=1)

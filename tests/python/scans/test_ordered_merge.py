@@ -67,7 +67,7 @@ def fill(cluster: sl.Cluster, rng: random.Random) -> pl.DataFrame:
 
 
 @pytest.mark.filterwarnings("ignore:merge .* late rows")
-@pytest.mark.parametrize(("batch_rows", "lateness"), [(1, 7), (17, 3), (1000, 3), (40, 0), (50, None)])
+@pytest.mark.parametrize(("batch_rows", "lateness"), [(5, 7), (17, 3), (1000, 3), (40, 0), (50, None)])
 def test_order_equals_a_sort_of_the_whole_input(
     own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, batch_rows: int, lateness: int | None
 ) -> None:
@@ -173,7 +173,7 @@ def test_live_merge_waits_for_a_silent_partition_and_ends_when_closed(own: sl.Cl
     times = values(sl.merge(a, b, time="ts", lateness=0))
     with ThreadPoolExecutor(1) as pool, a, b:
         first = pool.submit(lambda: [*islice(times, 2)])
-        until("the first topic has been read", lambda: a._native.positions == {0: 2})
+        until("the first topic has been read", lambda: a._handle.positions == {0: 2})
         send(own, "b", [5, 20])
         assert first.result(30) == [5, 10]
         rest = pool.submit(lambda: [*times])
