@@ -39,9 +39,7 @@ def ours(bootstrap: str, job: str, topic: str, _count: int) -> None:
     """Run a job to the end of its input."""
     import strandline as sl
 
-    inputs = {"events": sl.rows(topic, time="ts")} | (
-        {"users": sl.table("users", key_format="user")} if job == "join" else {}
-    )
+    inputs = {"events": sl.rows(topic, time="ts")} | ({"users": sl.table("users", key="user")} if job == "join" else {})
     windows = {"window": "1m", "lateness": "5s"} if job == "window" else {}
     name = f"ours-{job}-{os.getpid()}"
     query: str | dict[str, str] = JOBS[job]

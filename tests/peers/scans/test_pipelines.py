@@ -16,7 +16,7 @@ def test_windows_a_table_and_rejected_rows(bootstrap: str) -> Transcript:
     wake_groups(bootstrap)
     with sl.connect(bootstrap) as client, client.producer() as producer:
         producer.send(users, {"country": "NO"}, key="ada")
-        inputs = {"orders": sl.rows(orders, time="ts"), "users": sl.table(users, key_format="user")}
+        inputs = {"orders": sl.rows(orders, time="ts"), "users": sl.table(users, key="user")}
         name = f"{orders}-revenue"
         revenue = client.pipeline(
             name, QUERY, inputs=inputs, window="1s", lateness=0, idle=None, output=name, batch_rows=2

@@ -66,19 +66,24 @@ def test_a_renamed_sink_raises_unless_it_has_a_start(cluster: sl.Cluster) -> Non
         assert db("SELECT n FROM copy") == [(1,), (1,)]
 
 
-def test_a_pipeline_warns_of_a_deleted_output(
+def test_a_pipeline_with_a_deleted_output_raises_unless_it_has_a_start(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("strandline.pipeline._micro_batch.PERIODIC_INTERVAL", 0)
-    pipeline = cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out")
-    pipeline.run(until="latest")
+    default = cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out")
+    default.run(until="latest")
     cluster.topic("out").delete()
+    for _ in range(2):
+        with pytest.raises(sl.PipelineError, match=r"output topic out was deleted.* reset\(clear=True\)"):
+            default.run(until="latest")
+
+    pipeline = cluster.pipeline("copy", "SELECT n FROM orders", inputs="orders", output="out", start="latest")
     with pipeline.start() as run:
         assert caplog.text.count("output topic out was deleted") == 1
         cluster.topic("out").delete()
         cluster.producer().send("orders", {"n": 2}).result()
         run.catch_up(60)
-    pipeline.reset(clear=True)
-    pipeline.run(until="latest")
+    default.reset(clear=True)
+    default.run(until="latest")
     assert caplog.text.count("output topic out was deleted") == 2
     assert cluster.topic("out").record_count == 2

@@ -50,7 +50,7 @@ def test_a_required_config_is_never_omitted() -> None:
 
 
 def test_a_reset_clears_a_table_whose_cleanup_policy_cannot_change(caplog: pytest.LogCaptureFixture) -> None:
-    seen = sl.table("items", key_format="item", schema=pa.schema({"item": pa.string()}))
+    seen = sl.table("items", key="item", schema=pa.schema({"item": pa.string()}))
     query = "SELECT item, ts FROM sales ANTI JOIN seen USING (item)"
     with restricted_cluster(few_configs) as address, sl.connect(address) as client:
         sell(client)

@@ -136,6 +136,23 @@ def test_every_run_raises_before_it_commits_a_wrong_result(cluster: sl.Cluster, 
     assert job.run(until="latest", check=False).read == 4
 
 
+def test_aggregate_of_a_single_row_raises_before_it_commits(cluster: sl.Cluster) -> None:
+    send(cluster, [1])
+    with pytest.raises(sl.PipelineError, match="returns rows for a batch without new rows"):
+        pipeline(cluster, "SELECT sum(ts) AS ts FROM events", window=None).run(until="latest")
+    assert written(cluster) == []
+
+
+def test_grouped_aggregate_is_checked_across_runs_of_a_single_row(cluster: sl.Cluster) -> None:
+    job = pipeline(cluster, "SELECT ts, count(*) AS n FROM events GROUP BY ts", window=None)
+    send(cluster, [1])
+    job.run(until="latest")
+    send(cluster, [1])
+    with pytest.raises(sl.PipelineError, match="1 row in a single batch but 2 in 2 batches"):
+        job.run(until="latest")
+    assert written(cluster, column="n") == [1]
+
+
 def test_run_and_start_can_disable_the_check(cluster: sl.Cluster) -> None:
     model = SamplingModel()
     job = pipeline(cluster, model, window=None)

@@ -89,9 +89,7 @@ def test_table_input_keeps_latest_row_per_key_across_restarts(cluster: sl.Cluste
         send(cluster, [1])
 
     change(gone={"score": 1.5}, empty={"score": 2.5}, kept={"score": 3.5})
-    joined = pipeline(
-        cluster, noting, window=None, inputs={"events": "in", "users": sl.table("users", key_format="user")}
-    )
+    joined = pipeline(cluster, noting, window=None, inputs={"events": "in", "users": sl.table("users", key="user")})
     with joined.start() as live:
         until("the first call", lambda: live.status().written == 1)
         change(gone=None, empty="{}", kept={"score": 4.5})
@@ -116,7 +114,7 @@ def test_nan_in_own_output_reads_as_null_before_and_after_restart(cluster: sl.Cl
 
     inputs = {
         "events": "in",
-        "own": sl.table("out", key_format="id", schema=pa.schema({"id": pa.int64(), "x": pa.float64()})),
+        "own": sl.table("out", key="id", schema=pa.schema({"id": pa.int64(), "x": pa.float64()})),
     }
     for times in ([1, 2], [3]):
         send(cluster, times)
@@ -129,7 +127,7 @@ def test_input_and_output_can_both_use_registry_schemas(cluster: sl.Cluster, val
     query = "SELECT window_start, name, sum(ts)::BIGINT AS ts FROM events JOIN users USING (id) GROUP BY ALL"
     inputs = {
         "events": sl.rows("in", time="ts", value_format="schema"),
-        "users": sl.table("users", key_format="id", value_format="schema"),
+        "users": sl.table("users", key="id", value_format="schema"),
     }
     with cluster.producer() as producer:
         users = pa.table({"id": [1], "name": ["Ada"]})
@@ -302,7 +300,7 @@ def test_killing_one_of_three_brokers_loses_and_duplicates_no_rows(three: sl.Clu
 
 def test_preview_does_not_require_own_output_topic_to_exist(cluster: sl.Cluster) -> None:
     send(cluster, [1, 2])
-    totals = sl.table("out", key_format="name", schema=pa.schema({"name": pa.string(), "n": pa.int64()}))
+    totals = sl.table("out", key="name", schema=pa.schema({"name": pa.string(), "n": pa.int64()}))
     query = "SELECT 'all' AS name, count(*) + (SELECT coalesce(sum(n), 0) FROM totals)::BIGINT AS n FROM events"
     counting = pipeline(cluster, query, inputs={"events": "in", "totals": totals}, window=None, key="name")
     assert counting.preview(frame="pyarrow").to_pylist() == [{"name": "all", "n": 2}]

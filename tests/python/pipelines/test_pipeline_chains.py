@@ -118,12 +118,16 @@ def test_results_keep_the_order_of_the_query_within_a_window(query: Any, order: 
     assert job.apply({"events": pa.table({"ts": [1, 2, 1001]})}, frame="pyarrow")["n"].to_pylist() == order
 
 
-def test_per_key_order_that_depends_on_batch_boundaries_warns(cluster: sl.Cluster) -> None:
+def test_per_key_order_that_depends_on_batch_boundaries_raises(cluster: sl.Cluster) -> None:
     send(cluster, range(10))
     job = pipeline(cluster, "SELECT 'k' AS k, ts FROM events ORDER BY ts DESC", window=None, key="k")
     for execute in (job.preview, lambda: job.run(until="latest")):
-        with pytest.warns(UserWarning, match="each key's rows in an order that depends on timing"):
+        with pytest.raises(sl.PipelineError, match="each key's rows in an order that depends on timing"):
             execute()
+    pipeline(cluster, """SELECT 'k' AS k, ts FROM events ORDER BY "offset" """, window=None, key="k").run(
+        until="latest"
+    )
+    assert written(cluster) == [*range(10)]
 
 
 @pytest.mark.parametrize(

@@ -102,10 +102,16 @@ def test_fractional_value_does_not_round_large_integers(cluster: sl.Cluster) -> 
     assert written(cluster, column="id") == [2**60 + 1, 2**60 + 3]
 
 
-def test_new_field_mixing_int64_and_uint64_becomes_a_string(cluster: sl.Cluster) -> None:
-    for row in ({"ts": 0}, {"ts": 1000, "id": -1}, {"ts": 2000, "id": 2**63}):
+def test_new_field_mixing_int64_and_uint64_must_be_declared(cluster: sl.Cluster) -> None:
+    for row in ({"ts": 0}, {"ts": 1000, "id": -1}):
         put(cluster, row)
         pipeline(cluster, "FROM events", inputs=INFERRED).run(until="end")
+    put(cluster, {"ts": 2000, "id": 2**63})
+    with pytest.raises(sl.PipelineError, match="id of in has values of a new type"):
+        pipeline(cluster, "FROM events", inputs=INFERRED).run(until="end")
+
+    declared = sl.rows("in", time="ts", schema={"ts": pa.int64(), "id": pa.string()})
+    pipeline(cluster, "FROM events", inputs={"events": declared}).run(until="end")
     assert written(cluster, column="id")[-1] == str(2**63)
 
 
@@ -307,18 +313,42 @@ def test_null_in_non_optional_protobuf_field_raises(cluster: sl.Cluster) -> None
 
 
 @pytest.mark.parametrize(
-    ("form", "cells"),
-    [("json", [None, 9, "9"]), ("json", [None, {"a": 1}, 5]), ("json-schema", [{"zip": "10115"}, {"zip": 10116}])],
-    ids=str,
+    ("form", "cells"), [("json", [None, 9, "9"]), ("json", [None, {"a": 1}, 5]), ("avro", [9, "9"])], ids=str
 )
-def test_mixed_type_column_converted_to_string_is_logged(
-    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, form: str, cells: list[object]
+@pytest.mark.parametrize("advice", ["schema", "columns"])
+def test_column_that_would_become_text_raises_until_it_is_declared_or_omitted(
+    cluster: sl.Cluster, form: str, cells: list[object], advice: str
 ) -> None:
-    inputs = {"events": sl.rows("in", value_format="json" if form == "json" else "schema")}
-    for cell in cells:
+    def run(query: str, **options: Any) -> int:
+        inputs = {"events": sl.rows("in", value_format="json" if form == "json" else "schema", **options)}
+        return pipeline(cluster, query, inputs=inputs, window=None).run(until="end").written
+
+    def send(cell: object) -> None:
+        schema = None if form == "json" else pa.schema({"x": pa.array([cell]).type, "name": pa.string()})
+        with cluster.producer() as producer:
+            producer.send_table("in", [{"x": cell, "name": "a"}], value_format=form, schema=schema)
+
+    cluster.schemas.set_compatibility("NONE")
+    for cell in cells[:-1]:
+        send(cell)
+        run("SELECT x FROM events")
+    send(cells[-1])
+    with pytest.raises(sl.PipelineError, match="x of in has values of a new type"):
+        run("SELECT x FROM events")
+
+    if advice == "schema":
+        assert run("SELECT x FROM events", schema={"x": pa.string()}) == 1
+        assert written(cluster, column="x")[-1] == str(cells[-1])
+    else:
+        assert run("FROM events", columns=["name"]) == 1
+
+
+def test_column_whose_schema_has_several_types_is_logged(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    inputs = {"events": sl.rows("in", value_format="schema")}
+    for cell in ({"zip": "10115"}, {"zip": 10116}):
         assert "several types" not in caplog.text
         with cluster.producer() as producer:
-            producer.send_table("in", [{"x": cell, "name": "a"}], value_format=form)
+            producer.send_table("in", [{"x": cell, "name": "a"}], value_format="json-schema")
         pipeline(cluster, "SELECT x FROM events", inputs=inputs, window=None).run(until="end")
     assert caplog.text.count("several types") == 1
     assert "x of in can have several types" in caplog.text

@@ -44,7 +44,10 @@ def test_until_end_closes_windows_that_until_latest_leaves_open(
 ) -> None:
     cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 2500, 50, None, None])
-    inputs = INFERRED | {"later": sl.rows("in", time="ts", after="3s")}
+    inputs = {
+        "events": sl.rows("in", time="ts", errors="reject"),
+        "later": sl.rows("in", time="ts", after="3s", errors="reject"),
+    }
     job = pipeline(cluster, "SELECT ts FROM events", inputs=inputs, lateness="1s")
     status = job.run(until="latest")
     assert (status.used, status.rejected, status.waiting) == (0, 3, 4)
@@ -136,7 +139,6 @@ def test_sql_may_read_an_attached_database_and_not_write_to_it(tmp_path: Path) -
     [
         ("SELECT amuont FROM events", [{"ts": 1}], {}, "its next call may fail"),
         ("SELECT ts FROM events", [{"ts": 1}], {"key": "user"}, "has no column 'user'"),
-        ("FROM events", [{"at": 1}], {"window": None}, "not merged by time"),
     ],
 )
 def test_a_run_warns_of_a_likely_mistake(
@@ -145,6 +147,35 @@ def test_a_run_warns_of_a_likely_mistake(
     put(cluster, *rows)
     with pytest.warns(UserWarning, match=message):
         pipeline(cluster, query, inputs=INFERRED, **options).run(until="latest")
+
+
+def test_missing_time_column_raises_without_a_window(cluster: sl.Cluster) -> None:
+    put(cluster, {"at": 1})
+    with pytest.raises(sl.PipelineError, match=r"no time column 'ts'.* correct time=, or omit it"):
+        pipeline(cluster, "FROM events", inputs=INFERRED, window=None).run(until="latest")
+    assert pipeline(cluster, "FROM events", inputs={"events": "in"}, window=None).run(until="latest").written == 1
+
+
+@pytest.mark.parametrize("advice", ["start", "compact"])
+def test_table_that_has_lost_keys_to_retention_raises(cluster: sl.Cluster, advice: str) -> None:
+    send(cluster, [1])
+    cluster.create_topic("known", retention_ms="7d")
+    with cluster.producer() as producer:
+        producer.send_table("known", [{"id": "a"}, {"id": "b"}], key="id")
+    cluster.admin().delete_records({("known", 0): 1})
+
+    query = "SELECT id FROM events, known"
+    options = {"inputs": {"events": "in", "known": sl.table("known", key="id")}, "window": None}
+    with pytest.raises(sl.PipelineError, match="has lost the keys that did not change"):
+        pipeline(cluster, query, **options).run(until="latest")
+
+    if advice == "start":
+        with pytest.warns(UserWarning, match="loses keys"):
+            pipeline(cluster, query, start="earliest", **options).run(until="latest")
+    else:
+        cluster.admin().alter_configs(topic="known", set={"cleanup.policy": "compact"})
+        pipeline(cluster, query, **options).run(until="latest")
+    assert written(cluster, column="id") == ["b"]
 
 
 @pytest.mark.parametrize(
@@ -190,7 +221,7 @@ def test_missing_write_permission_is_reported_at_startup(
 
 def test_own_output_used_as_table_must_be_keyed_and_compacted(cluster: sl.Cluster) -> None:
     send(cluster, [1])
-    inputs = {"events": "in", "own": sl.table("out", key_format="ts", schema=TIMES)}
+    inputs = {"events": "in", "own": sl.table("out", key="ts", schema=TIMES)}
     run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
     assert cluster.topic("out").configs()["cleanup.policy"].value == "compact"
     with pytest.warns(UserWarning, match="has no key= for topic out"):
@@ -198,7 +229,7 @@ def test_own_output_used_as_table_must_be_keyed_and_compacted(cluster: sl.Cluste
     cluster.topic("out").delete()
     cluster.create_topic("out", retention_ms="7d")
     with pytest.warns(UserWarning, match="set cleanup.policy to compact"):
-        run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts")
+        run(cluster, "SELECT ts FROM events", inputs=inputs, window=None, key="ts", start="earliest")
 
 
 @pytest.mark.filterwarnings("ignore:pipeline 'p' starts after")
@@ -241,7 +272,7 @@ def test_all_null_column_works_in_any_function_until_type_is_known(cluster: sl.C
 
 
 def test_table_with_errors_null_continues_after_a_bad_record(cluster: sl.Cluster) -> None:
-    inputs = {"events": "in", "known": sl.table("known", key_format="id", errors="null")}
+    inputs = {"events": "in", "known": sl.table("known", key="id", errors="null")}
     for value, key in [("oops", '{"id":1}'), ({"id": 2}, '{"id":2}'), ("{}", "3")]:
         put(cluster, value, topic="known", key=key)
     send(cluster, [1, 2, 3])

@@ -58,18 +58,19 @@ def test_struct_gains_rare_fields_in_a_large_micro_batch(cluster: sl.Cluster) ->
 
 
 @pytest.mark.parametrize("names", [1200, 2500])
-def test_too_many_fields_is_logged_and_spares_other_columns(
+def test_too_many_fields_raises_only_if_the_query_may_read_them(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, names: int
 ) -> None:
     step(cluster, "FROM events", {"labels": {"k0": 1}, "user": {"id": 1}})
-    step(
-        cluster,
-        "FROM events",
-        *({"labels": {f"k{index}": 1}, "user": {"age": 3}, "coupon": "a"} for index in range(names)),
-    )
+    rows = [{"labels": {f"k{index}": 1}, "user": {"age": 3}, "coupon": "a"} for index in range(names)]
+    with pytest.raises(sl.PipelineError, match="labels has more than 1000 new fields: give input 'events' a schema"):
+        step(cluster, "FROM events", *rows)
+
+    step(cluster, "SELECT coupon, user FROM events")
     assert (written(cluster, column="coupon")[-1], written(cluster, column="user")[-1]["age"]) == ("a", 3)
-    assert caplog.text.count("ignores new fields in in because labels has more than 1000") == 1
     assert "several types" not in caplog.text
+    step(cluster, "FROM events", *rows, schema={"coupon": pa.string()})
+    assert len(written(cluster, column="coupon")) == 1 + 2 * names
 
 
 def test_names_differing_only_in_case_fail_only_if_sql_reads_them(cluster: sl.Cluster) -> None:

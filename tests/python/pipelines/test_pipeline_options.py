@@ -147,7 +147,7 @@ def test_table_columns_match_in_preview_and_apply(cluster: sl.Cluster) -> None:
     schema = pa.schema({"id": pa.int64(), "n": pa.int64()})
     inputs = {
         "events": "in",
-        "known": sl.table("out", key_format="user", columns={"user": "id", "m": "n"}, schema=schema),
+        "known": sl.table("out", key="user", columns={"user": "id", "m": "n"}, schema=schema),
     }
     job = pipeline(cluster, "FROM known", inputs=inputs, window=None)
     rows = [{"id": 1, "n": 1}, {"id": 1, "n": 2}]
@@ -200,7 +200,7 @@ def test_parse_times_accepts_iso_8601_variants_and_epoch_millis() -> None:
 
 def test_rejected_row_keeps_its_unparsed_time_string(cluster: sl.Cluster) -> None:
     put(cluster, {"ts": "noon"}, {"ts": "999999999999999"})
-    run(cluster, "FROM events", inputs={"events": sl.rows("in", time="ts", columns={"at": "ts"})})
+    run(cluster, "FROM events", inputs={"events": sl.rows("in", time="ts", columns={"at": "ts"}, errors="reject")})
     assert [rejected["row"] for rejected in values(cluster, "p-rejected")] == [
         {"at": "noon"},
         {"at": "999999999999999"},

@@ -142,9 +142,11 @@ def test_output_matches_oracle_under_random_crashes_and_batch_sizes(
 ) -> None:
     rng, (query, second) = random.Random(f"{job}{seed}"), JOBS[job]
     crash_often(monkeypatch, rng)
-    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA)}
+    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA, errors="reject")}
     if second:
-        inputs["b"] = sl.rows(second[0], time="ts", schema=SCHEMA, before=f"{second[1]}ms", after=f"{second[2]}ms")
+        inputs["b"] = sl.rows(
+            second[0], time="ts", schema=SCHEMA, errors="reject", before=f"{second[1]}ms", after=f"{second[2]}ms"
+        )
     topics = {name: rows.topic for name, rows in inputs.items()}
     run_through(own, rng, sorted({*topics.values()}), query, inputs=inputs, window="1s", lateness=f"{LATENESS}ms")
 
@@ -167,7 +169,7 @@ def test_totals_read_from_own_output_count_each_row_once(
 ) -> None:
     rng = random.Random(seed)
     crash_often(monkeypatch, rng)
-    totals = sl.table("out", key_format="who", schema=pa.schema({"who": pa.string(), "total": pa.int64()}))
+    totals = sl.table("out", key="who", schema=pa.schema({"who": pa.string(), "total": pa.int64()}))
     query = """SELECT who, sum(amount) + coalesce(any_value(total), 0) AS total
                FROM a LEFT JOIN totals USING (who) WHERE who IS NOT NULL GROUP BY who"""
     run_through(own, rng, ["a"], query, inputs={"a": sl.rows("a", schema=SCHEMA), "totals": totals}, key="who")
@@ -221,7 +223,7 @@ def test_state_sessions_and_overlapping_windows_match_oracle(
 ) -> None:
     rng, (query, options, step, oracle_query) = random.Random(f"{job}{seed}"), STATEFUL_JOBS[job]
     crash_often(monkeypatch, rng, rate=0.15)
-    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA)} | {
+    inputs = {"a": sl.rows("a", time="ts", schema=SCHEMA, errors="reject")} | {
         name: options[name] for name in options if name == "totals"
     }
     options = {name: options[name] for name in options if name != "totals"} | {
@@ -381,17 +383,25 @@ def test_query_receives_the_same_rows_as_a_single_scan(own: sl.Cluster, errors: 
     def values(table: pa.Table) -> list[Any]:
         return [without_nulls({name: row.get(name) for name in ("id", *later)}) for row in table.to_pylist()]
 
-    inputs = {"a": sl.rows("a", errors=errors)}
-    copy = own.pipeline(
-        "p", 'SELECT * EXCLUDE (partition, "offset", timestamp, key) FROM a', inputs=inputs, output="out"
-    )
+    def copying(schema: pa.Schema | None) -> sl.Pipeline:
+        query = 'SELECT * EXCLUDE (partition, "offset", timestamp, key) FROM a'
+        return own.pipeline("p", query, inputs={"a": sl.rows("a", errors=errors, schema=schema)}, output="out")
+
+    copy = copying(None)
     for stage in range(4):
         with own.producer() as producer:
             for number in range(12):
                 row = {name: rng.choice(kinds[: stage + 1]) for name, kinds in later.items()}
                 row = {"id": 2 + 12 * stage + number} | {name: value for name, value in row.items() if value is not ...}
                 producer.send("a", b"junk" if errors != "raise" and rng.random() < 0.1 else row)
-        copy.run(until="latest")
+        try:
+            copy.run(until="latest")
+        except sl.PipelineError as error:
+            # Only the last stage turns a field into text, which the input's schema must then declare.
+            if stage < 3 or "would become text" not in str(error):
+                raise
+            copy = copying(read(own, "a", errors="null").select(["id", *later]).schema)
+            copy.run(until="latest")
     scanned = read(own, "a", errors="null")
     expected = values(scanned.filter(scanned["id"].is_valid()) if errors == "reject" else scanned)
     assert values(read(own, "out")) == values(copy.preview(frame="pyarrow")) == expected

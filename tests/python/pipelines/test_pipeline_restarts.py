@@ -68,7 +68,7 @@ def test_table_key_in_several_partitions_resolves_to_newest_row(cluster: sl.Clus
         put(cluster, newer, topic="table", key=key, partition=0, timestamp=now)
     send(cluster, [1])
     inputs = {"events": "in", "known": sl.table("table")}
-    pipeline(cluster, "SELECT v FROM known", inputs=inputs, window=None).run(until="latest")
+    pipeline(cluster, "SELECT v FROM events, known", inputs=inputs, window=None).run(until="latest")
     assert written(cluster, column="v") == ["new"]
 
 
@@ -186,7 +186,8 @@ def test_unparsable_time_rejects_only_its_own_row(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         for ts in (1, "n/a", "2", 1001):
             producer.send("in", {"ts": ts}, partition=0)
-    status = pipeline(cluster, inputs={"events": sl.rows("in", time="ts", partitions=[0])}).run(until="latest")
+    inputs = {"events": sl.rows("in", time="ts", partitions=[0], errors="reject")}
+    status = pipeline(cluster, inputs=inputs).run(until="latest")
     assert (status.written, status.rejected) == (2, 1)
 
 
@@ -210,7 +211,7 @@ def test_table_input_keeps_updating_while_no_rows_arrive(cluster: sl.Cluster, mo
     monkeypatch.setattr(KeptTable, "read", noting)
     put(cluster, {"country": "NO"}, topic="users", key="ada")
     send(cluster, [])
-    inputs = {"events": sl.rows("in", schema=TIMES), "users": sl.table("users", key_format="user")}
+    inputs = {"events": sl.rows("in", schema=TIMES), "users": sl.table("users", key="user")}
     with pipeline(
         cluster, "SELECT ts, country FROM events LEFT JOIN users ON true", inputs=inputs, window=None
     ).start() as live:
@@ -269,7 +270,7 @@ def test_table_falls_back_to_record_key_if_value_has_no_key_column(cluster: sl.C
     put(cluster, {"c": "SE", "k": "bob"}, topic="users", key="bob")
     put(cluster, None, topic="users", key=b"\xff")
     put(cluster, {"k": "ada"}, {"k": "bob"})
-    inputs = {"events": "in", "users": sl.table("users", key_format="k")}
+    inputs = {"events": "in", "users": sl.table("users", key="k")}
     joined = pipeline(cluster, "SELECT c FROM events LEFT JOIN users USING (k)", inputs=inputs, window=None).preview()
     assert sorted(joined["c"]) == ["NO", "SE"]
 

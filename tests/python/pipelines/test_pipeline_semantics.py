@@ -110,12 +110,18 @@ def test_a_partition_that_ends_in_aborted_records_is_read_to_its_end(cluster: sl
 
 
 def test_far_future_row_neither_closes_windows_nor_pins_its_offset(cluster: sl.Cluster) -> None:
-    send(cluster, [4_070_908_800_000, None, 100, 1500])
-    assert run(cluster) == [100]
+    for time, problem in ((4_070_908_800_000, "is more than 5 minutes ahead"), (None, "has no event time")):
+        send(cluster, [time])
+        with pytest.raises(sl.PipelineError, match=f'{problem}.* pass errors="reject"'):
+            run(cluster)
+
+    inputs = {"events": sl.rows("in", time="ts", errors="reject")}
+    send(cluster, [100, 1500])
+    assert run(cluster, inputs=inputs) == [100]
     assert reasons(cluster) == ["more than 5 minutes ahead of the record's timestamp", "no time"]
     cluster.admin().delete_records({sl.TopicPartition("in", 0): 3})
     send(cluster, [2000])
-    assert run(cluster) == [100, 1500]
+    assert run(cluster, inputs=inputs) == [100, 1500]
 
 
 def test_a_late_row_is_still_late_after_a_restart(cluster: sl.Cluster) -> None:
@@ -277,7 +283,7 @@ def test_a_reset_stops_a_first_run(cluster: sl.Cluster) -> None:
         run(cluster, resetting)
 
 
-def test_restart_continues_if_only_margin_rows_were_deleted(
+def test_restart_without_the_rows_of_a_margin_needs_an_explicit_start(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     inputs = {"events": sl.rows("in", time="ts"), "earlier": sl.rows("in", time="ts", before="5s")}
@@ -285,7 +291,9 @@ def test_restart_continues_if_only_margin_rows_were_deleted(
     assert run(cluster, "SELECT ts FROM events", inputs=inputs) == [100]
     cluster.admin().delete_records({("in", 0): 1})
     send(cluster, [200, 2000])
-    assert run(cluster, "SELECT ts FROM events", inputs=inputs) == [100, 1500]
+    with pytest.raises(sl.PipelineError, match=r'has lost rows of a before= margin.* start="earliest"'):
+        run(cluster, "SELECT ts FROM events", inputs=inputs)
+    assert run(cluster, "SELECT ts FROM events", inputs=inputs, start="earliest") == [100, 1500]
     assert reasons(cluster) == ["late"]
     assert "continues with an incomplete margin" in caplog.text
 

@@ -187,7 +187,7 @@ def test_tombstones_delete_keys_even_if_result_has_no_value_columns(value_format
 
 def test_reset_without_clear_warns_if_output_is_also_an_input(own: sl.Cluster) -> None:
     feed(own, {"user": "x", "n": 5})
-    inputs = {"a": "a", "totals": sl.table("out", key_format="user", schema=pa.schema(TOTAL))}
+    inputs = {"a": "a", "totals": sl.table("out", key="user", schema=pa.schema(TOTAL))}
     adding = own.pipeline("p", ADD, inputs=inputs, output="out", key="user")
     adding.run(until="latest")
     with pytest.warns(UserWarning, match="input 'totals' of pipeline 'p' is its output out"):

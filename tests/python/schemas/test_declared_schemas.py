@@ -454,13 +454,13 @@ def test_epoch_millis_in_micros_output_column_warn(topic: Subject) -> None:
         assert pipeline.run(until="latest").written == 1
 
 
-def test_epoch_millis_in_micros_state_column_warn() -> None:
+def test_epoch_millis_in_micros_state_column_raise() -> None:
     inputs: dict[str, Any] = {
         "rows": "rows",
         "last": sl.state(key="id", schema={"id": pa.int64(), "t": pa.timestamp("us")}),
     }
     pipeline = sl.Pipeline(None, "p", {"last": "SELECT id, t FROM rows"}, inputs=inputs)
-    with pytest.warns(UserWarning, match="look like timestamps in milliseconds"):
+    with pytest.raises(sl.PipelineError, match="look like timestamps in milliseconds"):
         pipeline.apply({"rows": pa.table({"id": [1], "t": [1_767_268_800_000]})})
 
 
