@@ -8,6 +8,7 @@ import json
 import warnings
 from collections import Counter
 from contextlib import suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -37,6 +38,11 @@ _ACCUMULATED_BYTES = 16 << 20
 # The maximum number of extra state rows that `check_hidden` passes to the query.
 _HIDDEN_ROWS = 100_000
 _ONLY_OWN_KEYS = "when every input has the state's key columns, each call receives only the state rows for its own keys"
+_SKIP_ADVICE = "If that is intended, pass check=False to run or start, or --no-check to strandline run"
+_PREVIOUS_ADVICE = (
+    "omit the earlier rows from the result (QUALIFY NOT is_previous in SQL), use at most previous= earlier rows per "
+    "by= key, and aggregate only by window_start, with a window"
+)
 _UNSORTABLE = (
     pa.types.is_nested,
     pa.types.is_float16,
@@ -94,10 +100,7 @@ def _distinct_ordering_times(spec: Spec, call: Call, tables: list[pa.Table]) -> 
 
 
 def batching_error(spec: Spec, results: Tables, slice_count: int, slice_results: Iterable[Tables]) -> str | None:
-    """Return an error message if running a call in `slice_count` slices changes its results.
-
-    If only the order of a key's rows changes, warn instead.
-    """
+    """Return an error message if running a call in `slice_count` slices changes its results."""
     # A query that reads its own output as a table sees different rows in each call.
     if slice_count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
@@ -111,19 +114,20 @@ def batching_error(spec: Spec, results: Tables, slice_count: int, slice_results:
         whole = [results[topic]] if topic in results else []
         parts = [result[topic] for result in sliced if topic in result]
         if (problem := _difference(spec, topic, whole, parts, slice_count)) is not None:
-            message = f"the query of pipeline {spec.name!r} returns {problem}, so its output would depend on timing"
-            general_advice = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
-            return f"{message}: {_batching_advice(spec)}; {general_advice}"
+            return f"the query of pipeline {spec.name!r} returns {problem}"
     return None
 
 
 def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Table], slice_count: int) -> str | None:
-    """Describe how the slices' results differ from the `whole` result. Warn if only their order differs."""
+    """Describe how the slices' results differ from the `whole` result, and how to avoid that."""
+    general_advice = "joins require margins, list aggregates require ORDER BY, and LIMIT is not supported"
+    advice = f"so its output would depend on timing: {_batching_advice(spec)}; {general_advice}"
+
     whole_rows = sum(table.num_rows for table in whole)
     part_rows = sum(table.num_rows for table in parts)
     if whole_rows != part_rows:
         noun = "row" if whole_rows == 1 else "rows"
-        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {slice_count} batches"
+        return f"{whole_rows:,} {noun} in a single batch but {part_rows:,} in {slice_count} batches, {advice}"
     if not whole_rows:
         return None
 
@@ -131,15 +135,21 @@ def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Ta
     single = both[:whole_rows]
     batched = both[whole_rows:]
     if (column := _differing_column(single, batched)) is not None:
-        return f"different values of {column!r} in {slice_count} batches than in a single batch"
+        return f"different values of {column!r} in {slice_count} batches than in a single batch, {advice}"
 
-    _warn_of_order(spec, topic, single, batched)
+    if _reorders_a_key(spec, topic, single, batched):
+        return (
+            "each key's rows in an order that depends on timing, so a key's last record could be outdated: joins and "
+            'GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
+        )
     return None
 
 
 def _batching_advice(spec: Spec) -> str:
     if spec.states:
         return f"each result must take the state into account, and {_ONLY_OWN_KEYS}"
+    if spec.previous_inputs:
+        return _PREVIOUS_ADVICE
     if spec.window:
         return "group by window_start"
     return "aggregates need a window, and lag or a running total needs sl.state"
@@ -189,19 +199,16 @@ def _differing_column(single: pa.Table, batched: pa.Table) -> str | None:
     return str(differing[0].name)
 
 
-def _warn_of_order(spec: Spec, topic: str, single: pa.Table, batched: pa.Table) -> None:
-    """Warn if two tables with the same rows order the rows of some key differently."""
+def _reorders_a_key(spec: Spec, topic: str, single: pa.Table, batched: pa.Table) -> bool:
+    """Return whether two tables with the same rows order the rows of some record key differently."""
     keys = spec.keys_of(topic)
     if not keys or not {*keys} <= {field.name for field in _sortable_fields(single)}:
-        return
+        return False
 
     order = [(key, "ascending") for key in keys]
     single = single.sort_by(order)
     batched = batched.sort_by(order)
-    if any(_differ(single[field.name], batched[field.name]) for field in _sortable_fields(single)):
-        message = f"the query of pipeline {spec.name!r} returns each key's rows in an order that depends on timing"
-        advice = 'joins and GROUP BY do not preserve order, so end the query with an ORDER BY, for example on "offset"'
-        warnings.warn(f"{message}: {advice}", stacklevel=1)
+    return any(_differ(single[field.name], batched[field.name]) for field in _sortable_fields(single))
 
 
 def _differ(left: Any, right: Any) -> bool:
@@ -240,6 +247,7 @@ class BatchingCheck:
         # The largest row count per input that passed `check_hidden`.
         self._passed_with_hidden = Counter[str](function_state.get("hidden", {}))
         self._earlier: Call | None = None
+        self._has_checked_empty_call = False
 
         # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
         is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
@@ -252,18 +260,37 @@ class BatchingCheck:
             state.append({"hidden": dict(self._passed_with_hidden)})
         return state
 
+    def rows_to_reread(self, call: Call) -> int:
+        """Return how many rows from before a restart `check` lacks, because the run's first call is too small."""
+        spec = self.query.spec
+        can_accumulate = spec.grid is None and spec.sql is not None and not spec.states and self._may_rerun_query
+        if not can_accumulate or self._passed_row_count >= CHECKED_ROWS:
+            return 0
+        return max(0, self._next_checked_count - call.count)
+
+    def note_earlier_rows(self, call: Call) -> None:
+        """Include rows from before a restart in the next check."""
+        self._earlier = call
+
+    @property
+    def _next_checked_count(self) -> int:
+        return min(CHECKED_ROWS, max(2, 4 * self._passed_row_count))
+
     def check(self, call: Call, results: Tables, empty_inputs: Tables, run: Callable[[Call, Tables], Tables]) -> None:
         """Rerun a call in two slices and compare the results, if the call is much larger than any checked so far.
 
         Calls without results are skipped. `run` runs the query, given a call and the rows of each state.
         """
         spec = self.query.spec
-        if self._passed_row_count >= CHECKED_ROWS or not results or not self._may_rerun_query:
+        if not results or not self._may_rerun_query:
+            return
+        self._check_without_new_rows(call, run)
+        if self._passed_row_count >= CHECKED_ROWS or not self._may_rerun_query:
             return
 
         # The first calls of an unwindowed query may be too small to split, so SQL is checked on accumulated rows.
         checked_call = self._accumulate(call) if spec.grid is None and spec.sql is not None else call
-        if checked_call.count < min(CHECKED_ROWS, max(2, 4 * self._passed_row_count)):
+        if checked_call.count < self._next_checked_count:
             return
 
         sample = _sampled(spec, checked_call)
@@ -281,6 +308,30 @@ class BatchingCheck:
 
         self._passed_row_count = checked_call.count
         self._verify(compare)
+
+    def _check_without_new_rows(self, call: Call, run: Callable[[Call, Tables], Tables]) -> None:
+        """Raise if the query returns rows without any new input, as an ungrouped aggregate does.
+
+        This covers the first calls of a query while they are too small to split.
+        """
+        spec = self.query.spec
+        is_unsplittable = spec.grid is None and spec.sql is not None and call.count == 1
+        is_due = not self._passed_row_count and (is_unsplittable or any(call.previous.values()))
+        if not is_due or self._has_checked_empty_call or spec.states or self.query.wants_windows:
+            return
+
+        self._has_checked_empty_call = True
+        try:
+            results = run(replace(call, rows={name: [] for name in call.rows}), {})
+        except Exception:  # a real call always has new rows, so the query may require them
+            return
+        if any(table.topic in results for table in spec.tables.values()):
+            return
+        if any(table.num_rows for table in results.values()):
+            problem = f"the query of pipeline {spec.name!r} returns rows for a batch without new rows"
+            raise PipelineError(
+                f"{problem}, so its output would depend on timing: {_batching_advice(spec)}. {_SKIP_ADVICE}"
+            )
 
     def _accumulate(self, call: Call) -> Call:
         """Prepend the rows of earlier small calls, because an aggregate cannot be detected in calls of a single row."""
@@ -307,9 +358,12 @@ class BatchingCheck:
         def compare() -> str | None:
             """Return an error if the results depend on hidden state rows, that is, those of keys outside the call."""
             sample = _sampled(spec, call)
-            visible_rows, with_hidden = state_store.with_hidden_rows(sample, empty_inputs, _HIDDEN_ROWS)
-            hidden_states = [name for name in visible_rows if len(visible_rows[name]) < len(with_hidden[name])]
-            if not hidden_states or not _lacks_rows(spec, run(sample, visible_rows), run(sample, with_hidden)):
+            visible_rows = state_store.visible_rows(sample, empty_inputs)
+            hidden_rows = state_store.hidden_rows(sample, empty_inputs, _HIDDEN_ROWS)
+            with_hidden = visible_rows | {
+                name: pa.concat_tables([visible_rows[name], rows]) for name, rows in hidden_rows.items()
+            }
+            if not hidden_rows or not _lacks_rows(spec, run(sample, visible_rows), run(sample, with_hidden)):
                 return None
 
             # Ignore nondeterministic queries, such as those that use the current time or random numbers.
@@ -317,7 +371,7 @@ class BatchingCheck:
                 return None
 
             problem = (
-                f"returns different results with all rows of state {hidden_states[0]!r} than with the rows that a call "
+                f"returns different results with all rows of state {min(hidden_rows)!r} than with the rows that a call "
                 "receives"
             )
             return f"the query of pipeline {spec.name!r} {problem}: {_ONLY_OWN_KEYS}, so rename the state's key"
@@ -329,18 +383,17 @@ class BatchingCheck:
 
     def _verify(self, compare: Callable[[], str | None]) -> None:
         """Run a comparison, and raise if it finds different results."""
-        advice = "If that is intended, pass check=False to run or start, or --no-check to strandline run"
         try:
             problem = compare()
         except Warning:
             raise
         except Exception as error:  # this does not show that the real call's result is wrong
             message = f"the query of pipeline {self.query.spec.name!r} fails on a subset of its rows: {error!r}"
-            warnings.warn(f"{message}. {advice}", stacklevel=1)
+            warnings.warn(f"{message}. {_SKIP_ADVICE}", stacklevel=1)
             self._may_rerun_query = False
             return
         if problem is not None:
-            raise PipelineError(f"{problem}. {advice}")
+            raise PipelineError(f"{problem}. {_SKIP_ADVICE}")
 
 
 def _halves(spec: Spec, call: Call) -> list[Call]:
@@ -374,4 +427,4 @@ def _sampled(spec: Spec, call: Call) -> Call:
             return table[: table.num_rows // stride + 1]
         return table.take(row_numbers(len(table))[::stride])
 
-    return Call({name: [some(table) for table in tables] for name, tables in call.rows.items()}, call.start, call.end)
+    return replace(call, rows={name: [some(table) for table in tables] for name, tables in call.rows.items()})

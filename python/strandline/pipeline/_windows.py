@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import integer
+from strandline._base.arrow import integer, text
 from strandline.pipeline._fields import concat
 from strandline.pipeline._merge import RANK, merged
 from strandline.pipeline._partition_buffer import (
@@ -37,8 +37,11 @@ from strandline.pipeline._partition_buffer import (
     floor,
     is_within,
     plausible_times,
+    view_between,
 )
+from strandline.pipeline._previous import PreviousRows, last_rows
 from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._time_order import in_time_order, with_time_columns_only
 from strandline.scan._arrays import row_numbers
 
 if TYPE_CHECKING:
@@ -93,6 +96,8 @@ class Call:
     rows: dict[str, list[pa.Table]]
     start: int = 0
     end: int = 0
+    # For each input with `previous=`: the last rows of each key before `start`.
+    previous: dict[str, list[pa.Table]] = field(default_factory=dict)
 
     @property
     def count(self) -> int:
@@ -107,9 +112,18 @@ class Call:
                 timed = (ordering_times(spec, self, table) for table in tables)
                 parts = (table.filter(is_within(times, start, end)) for table, times in timed)
             else:
-                parts = (between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables)
+                parts = (
+                    view_between(table, start - spec.rows[name].before, end + spec.after(name)) for table in tables
+                )
             rows[name] = [part for part in parts if part.num_rows]
-        return Call(rows, start, end)
+
+        previous = {}
+        for name, source in spec.previous_inputs.items():
+            previous[name] = self.previous.get(name, [])
+            if start > self.start:
+                skipped = [between(table, self.start, start) for table in self.rows[name]]
+                previous[name] = last_rows(source, [*previous[name], *skipped])
+        return Call(rows, start, end, previous)
 
     def in_windows(self) -> int:
         """Return the number of rows, excluding margin rows."""
@@ -179,6 +193,7 @@ class Windows:
             for name, partitions in (state["lanes"] if state else {}).items()
             for partition, saved in partitions.items()
         }
+        self.previous_rows = {name: PreviousRows(source) for name, source in spec.previous_inputs.items()}
         # Counts since the last commit: new rows read, and rows passed to the query other than as margin rows.
         self.rows_read = self.rows_used = 0
 
@@ -324,8 +339,9 @@ class Windows:
         else:
             rows = rows.combine_chunks()
             reasons, clocks = buffer.check(rows, self.spec.grid, self.spec.lateness_limit, marks)
+            self._require_times(key, rows, reasons)
             if self.spec.accepts_any_order:
-                self._require_countable(key, rows, reasons)
+                self._require_open_windows(key, rows, reasons)
             accepted = rows.drop_columns([column for column in rows.column_names if column.startswith(TEXT)])
             accepted = accepted.append_column(CLOCK, clocks)
 
@@ -333,29 +349,40 @@ class Windows:
         self._buffer_rows(key, accepted.filter(reasons.is_null()) if has_rejected else accepted)
         return self._new_rejections(key, rows.append_column(REASON, reasons)) if has_rejected else None
 
-    def _require_countable(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
-        """Raise if a new row has no event time, or belongs to a closed window. No argument permits omitting it."""
-        spec = self.spec
+    def _error_for(self, key: PartitionId, offset: int, problem: str) -> PipelineError:
         name, partition = key
-        source = spec.rows[name]
+        record = f"the record at offset {offset} of {self.spec.rows[name].topic}-{partition}"
+        return PipelineError(f"pipeline {self.spec.name!r} cannot count {record}, because {problem}")
+
+    def _require_times(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
+        """Raise if a new row's event time is missing or in the future, unless the input's `errors` permits that."""
+        name, _ = key
+        source = self.spec.rows[name]
+        if source.options["errors"] != "raise" or reasons.null_count == len(reasons):
+            return
+
         is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked_offset))
+        problems = {
+            NO_TIME: f"it has no event time in {source.time!r}",
+            TOO_EARLY: f"its event time in {source.time!r} is {TOO_EARLY}",
+        }
+        for reason, problem in problems.items():
+            if len(offsets := rows[OFFSET].filter(pc.and_(is_new, pc.equal(reasons, text(reason))))):
+                advice = f'pass errors="reject" to input {name!r} to write such records to {self.spec.rejected_topic}'
+                raise self._error_for(key, offsets[0].as_py(), f"{problem}: correct time= or unit=, or {advice}")
 
-        def error_for(offsets: Any, problem: str) -> PipelineError:
-            record = f"the record at offset {offsets[0].as_py()} of {source.topic}-{partition}"
-            return PipelineError(f"pipeline {spec.name!r} cannot count {record}, because {problem}")
-
-        if source.options["errors"] == "raise" and reasons.null_count < len(reasons):
-            timeless = rows[OFFSET].filter(pc.and_(is_new, reasons.is_valid()))
-            if len(timeless):
-                advice = f'pass errors="reject" to input {name!r} to write such records to {spec.rejected_topic}'
-                raise error_for(timeless, f"it has no event time in {source.time!r}: correct time=, or {advice}")
-
+    def _require_open_windows(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
+        """Raise if a new row belongs to a closed window. Without `lateness`, no argument permits omitting it."""
+        spec = self.spec
+        name, _ = key
+        source = spec.rows[name]
         if self.closed is None:
             return
         is_closed = pc.less(rows[TIME], integer(self.closed + spec.after(name)))
         if self.start.begin > NEVER:
             # The start position excludes these rows.
             is_closed = pc.and_(is_closed, pc.greater_equal(rows[TIME], integer(self.start.begin - source.before)))
+        is_new = pc.greater_equal(rows[OFFSET], integer(self.buffers[key].checked_offset))
         late = rows[OFFSET].filter(pc.and_(pc.and_(is_new, reasons.is_null()), is_closed))
         if len(late):
             advice = (
@@ -363,7 +390,10 @@ class Windows:
                 f"{spec.rejected_topic} and keep future windows open longer, or call reset(clear=True) to delete all "
                 "records in the output topics and recompute them"
             )
-            raise error_for(late, f"it is late for a window that an earlier run has closed: {advice}")
+            problem = "it is late for a window that an earlier run has closed"
+            if spec.has_implicit_window:
+                problem = "an earlier run has processed rows with a later event time"
+            raise self._error_for(key, late[0].as_py(), f"{problem}: {advice}")
 
     def _buffer_rows(self, key: PartitionId, rows: pa.Table) -> None:
         held = self.buffers[key].held
@@ -413,7 +443,8 @@ class Windows:
         while start < end:
             stop = min(end, grid.floor(start + MAX_WINDOWS * grid.size)) if self.wants_empty else end
             stop = min(stop, self._max_call_end(grid, start))
-            call = self._buffered_rows().part(self.spec, start, stop)
+            call = self._buffered_rows(start).part(self.spec, start, stop)
+            self._exchange_previous_rows(call)
             self.closed = start = stop
             self._drop_closed_rows(stop)
 
@@ -421,6 +452,15 @@ class Windows:
             self.rows_used += count
             if count or self.wants_empty or (self.spec.overlap and call.count):
                 yield call
+
+    def _exchange_previous_rows(self, call: Call) -> None:
+        """Give a call the previous rows, and keep its own last rows for the next call."""
+        for name, previous in self.previous_rows.items():
+            if tables := [with_time_columns_only(table) for table in call.rows[name]]:
+                # Both the query and `previous` need the rows in time order, so sort them once.
+                call.rows[name] = [in_time_order(self.spec.rows[name], concat(tables))]
+            call.previous[name] = previous.tables
+            previous.add([between(table, call.start, call.end) for table in call.rows[name]], call.start)
 
     def _max_call_end(self, grid: Grid, start: int) -> int:
         """Return the latest end for a call that keeps its rows, and their copies for hopping windows, in the limit."""
@@ -437,12 +477,13 @@ class Windows:
 
     def call_with_all_rows(self) -> Call:
         """Return one call with all buffered rows, including those in open windows."""
-        held = self._buffered_rows()
         if (grid := self.spec.grid) is None:
+            held = self._buffered_rows(NEVER)
             names = None if self.spec.sql is None or self.spec.states else self.spec.sql.columns
             rows = {name: [merged(tables, names)] if tables else [] for name, tables in held.rows.items()}
             return Call(rows, *self._buffered_times())
         first, last = self.window_span(grid)
+        held = self._buffered_rows(first)
         return held.part(self.spec, first, last) if first < last else Call({name: [] for name in held.rows})
 
     def recover(self) -> None:
@@ -489,13 +530,14 @@ class Windows:
         highest = max((span["max"] for span in spans), default=NEVER)
         return TimeBounds(lowest, highest)
 
-    def _buffered_rows(self) -> Call:
+    def _buffered_rows(self, start: int) -> Call:
         rows: dict[str, list[pa.Table]] = {name: [] for name in self.spec.rows}
         for (name, _), buffer in sorted(self.buffers.items()):
             rows[name] += buffer.held
-        return Call(rows)
+        return Call(rows, start, ENDLESS)
 
     def _drop_closed_rows(self, closed: int) -> None:
         for (name, _), buffer in self.buffers.items():
             kept = (between(table, closed - self.spec.rows[name].before) for table in buffer.held)
             buffer.held = [table for table in kept if table.num_rows]
+            buffer.limit_lead_to_held_rows()

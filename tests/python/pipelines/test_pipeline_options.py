@@ -11,8 +11,8 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._base.times import parse_times
 from strandline._jobs import service
-from strandline.pipeline._times import parse_times
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 
@@ -207,7 +207,7 @@ def test_parse_times_accepts_iso_8601_variants_and_epoch_millis() -> None:
 
 def test_rejected_row_keeps_its_unparsed_time_string(cluster: sl.Cluster) -> None:
     put(cluster, {"ts": "noon"}, {"ts": "999999999999999"})
-    run(cluster, "FROM events", inputs={"events": sl.rows("in", time="ts", columns={"at": "ts"})})
+    run(cluster, "FROM events", inputs={"events": sl.rows("in", time="ts", columns={"at": "ts"}, errors="reject")})
     assert [rejected["row"] for rejected in values(cluster, "p-rejected")] == [
         {"at": "noon"},
         {"at": "999999999999999"},

@@ -68,7 +68,7 @@ def test_table_key_in_several_partitions_resolves_to_newest_row(cluster: sl.Clus
         put(cluster, newer, topic="table", key=key, partition=0, timestamp=now)
     send(cluster, [1])
     inputs = {"events": "in", "known": sl.table("table")}
-    pipeline(cluster, "SELECT v FROM known", inputs=inputs, window=None).run(until="latest")
+    pipeline(cluster, "SELECT v FROM events, known", inputs=inputs, window=None).run(until="latest")
     assert written(cluster, column="v") == ["new"]
 
 
@@ -186,7 +186,8 @@ def test_unparsable_time_rejects_only_its_own_row(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         for ts in (1, "n/a", "2", 1001):
             producer.send("in", {"ts": ts}, partition=0)
-    status = pipeline(cluster, inputs={"events": sl.rows("in", time="ts", partitions=[0])}).run(until="latest")
+    inputs = {"events": sl.rows("in", time="ts", partitions=[0], errors="reject")}
+    status = pipeline(cluster, inputs=inputs).run(until="latest")
     assert (status.written, status.rejected) == (2, 1)
 
 

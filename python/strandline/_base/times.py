@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import warnings
 from contextlib import suppress
 from decimal import Decimal
 from itertools import product
@@ -18,11 +17,13 @@ from strandline.errors import PipelineError
 # The valid range of times: the years 1 to 9999. Times outside it become null.
 _FIRST = -62_135_596_800_000
 _LAST = 253_402_300_799_999
-_NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
+NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
 _PARSED_NANOS = pa.timestamp("ns", "UTC")
 # The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
 _MILLIS_LENGTHS = {*range(9, 16), None}
+# Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
+_SECONDS = range(1_000_000_001, 4_200_000_000)
 
 
 def is_text(kind: pa.DataType) -> bool:
@@ -33,12 +34,12 @@ def is_text(kind: pa.DataType) -> bool:
 
 
 def cast(cells: Any, kind: pa.DataType) -> Any:
-    """Cast a column. Warn if integers cast to a timestamp type appear to be in a different unit."""
+    """Cast a column. Raise if integers cast to a timestamp type appear to be in a different unit."""
     if pa.types.is_timestamp(kind) and pa.types.is_integer(cells.type):
         for number in pc.min_max(cells).as_py().values():
-            if (likely := convert.likely_unit(number or 0)) and likely[1] * _NANOS[kind.unit] != 10**9:
-                problem = f"numbers that look like timestamps in {likely[0]} are converted to {kind}"
-                warnings.warn(f"{problem}: convert their column to timestamps", stacklevel=1)
+            if (likely := convert.likely_unit(number or 0)) and likely[1] * NANOS[kind.unit] != 10**9:
+                problem = f"numbers that look like timestamps in {likely[0]} would be read as {kind}"
+                raise PipelineError(f"{problem}: convert their column to timestamps, or declare it in that unit")
     return cells.cast(kind)
 
 
@@ -64,6 +65,15 @@ def is_time(kind: pa.DataType) -> bool:
     """Return whether a type is a non-string type that `millis_of` accepts."""
     kinds = (pa.types.is_timestamp, pa.types.is_date, pa.types.is_integer, pa.types.is_floating, pa.types.is_null)
     return any(is_kind(kind) for is_kind in kinds)
+
+
+def looks_like_seconds(times: Any, millis: Any) -> bool:
+    """Return whether a time column, which `millis_of` converted to `millis`, contains numbers of seconds instead."""
+    if (pc.max(millis).as_py() or 0) not in _SECONDS:
+        return False
+    if is_text(times.type):
+        return bool(pc.any(pc.match_substring_regex(times.cast(pa.large_string()), r"^[\d.]{10,}$")).as_py())
+    return not pa.types.is_temporal(times.type)
 
 
 def parse_times(texts: Any, unit: str | None = None) -> Any:
@@ -116,7 +126,7 @@ def _with_nanos(times: Any, nanos: Any) -> Any:
 def _parse_numbers(texts: Any, unit: str) -> Any:
     """Parse decimal numbers in `unit` as timestamps, without the rounding errors of floats."""
     numbers = texts.cast(pa.decimal128(38, 18)).cast(pa.decimal256(38, 18))
-    micros_per_unit = pa.scalar(Decimal(_NANOS[unit]) / 1000, pa.decimal256(10, 3))
+    micros_per_unit = pa.scalar(Decimal(NANOS[unit]) / 1000, pa.decimal256(10, 3))
     exact_micros = pc.multiply(numbers, micros_per_unit)
     micros = pc.floor(exact_micros)
     is_valid = millis_of(micros.cast(pa.float64()), "us").is_valid()
@@ -138,7 +148,7 @@ def millis_of(times: Any, unit: str | None = None) -> Any:
         times = times.cast(pa.int64(), safe=False).cast(pa.timestamp(unit))
     elif unit not in (None, "ms") and not pa.types.is_temporal(times.type):
         # As a float, 0.123 s is slightly less than 123 ms, so round to microseconds before flooring.
-        times = pc.multiply(times.cast(pa.float64(), safe=False), _NANOS[str(unit)] / 1000)
+        times = pc.multiply(times.cast(pa.float64(), safe=False), NANOS[str(unit)] / 1000)
         times = pc.divide(pc.round(times) if unit == "s" else times, 1000.0)
 
     if pa.types.is_date(times.type):
