@@ -90,8 +90,7 @@ class Stream:
     def schema(self) -> pyarrow.Schema:
         """The schema of the most recent batch.
 
-        It can change when an empty topic receives its first JSON values, or when a new schema version
-        appears.
+        It changes when a new field or schema version appears, or when a column of nulls receives its first value.
         """
         schema: pyarrow.Schema = self._pyarrow.schema(self)
         return schema

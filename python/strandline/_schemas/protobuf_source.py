@@ -6,7 +6,7 @@ from __future__ import annotations
 class ProtobufSchema(str):
     r"""`.proto` source with a selected message. It is a string, so it works wherever `.proto` source does.
 
-    Source that is passed as a plain string uses its first message.
+    Source that is passed as a plain string must have a single root message.
 
     Parameters
     ----------

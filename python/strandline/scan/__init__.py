@@ -52,8 +52,8 @@ class Scan(ScanConversions):
     """A lazy table over a fixed range of a topic's records, returned by `Topic.scan`.
 
     Rows are ordered by partition, then by offset. You can read a scan repeatedly, and each read covers the same
-    offsets. If retention has deleted some of them, reading warns and continues, or raises `OffsetOutOfRangeError` if
-    the scan has `strict=True`.
+    offsets. If retention has deleted some of them, reading raises `OffsetOutOfRangeError`. A scan from the
+    earliest offsets only warns if its oldest rows expire before they are read.
 
     A scan implements the Arrow PyCapsule interface, so `polars.DataFrame(scan)`, `pyarrow.table(scan)`
     and `duckdb.sql("SELECT * FROM scan")` all work directly. Conversion methods raise `ImportError` if
@@ -297,7 +297,7 @@ class Scan(ScanConversions):
         KafkaError
             If the group has active members.
         IllegalGenerationError
-            If another run has moved the group and the scan has `strict=True`. Nothing is committed.
+            If another run has moved the group. Nothing is committed.
 
         Examples
         --------
@@ -372,7 +372,7 @@ class Scan(ScanConversions):
         Raises
         ------
         OffsetOutOfRangeError
-            If the topic lacks some of the offsets and the scan has `strict=True`. Other scans warn.
+            If the topic lacks some of the offsets.
         """
         offsets = [(int(key) if isinstance(key, str) else key, start, end) for key, (start, end) in ranges.items()]
         self._native.check_ranges(offsets)
@@ -395,7 +395,7 @@ class Scan(ScanConversions):
         Raises
         ------
         OffsetOutOfRangeError
-            If records after that time may have been deleted and the scan has `strict=True`. Other scans warn.
+            If records after that time may have been deleted.
         """
         recent = ends.pinned(self._native).since(timestamp)
         recent.check_start_time()
