@@ -248,7 +248,8 @@ impl Load {
             "arrow" | "arrows" | "feather" => Ok(Format::Arrow),
             "parquet" | "pq" => Ok(Format::Parquet),
             _ => Err(Failure::Message(format!(
-                "{}: cannot infer the format from the file name: set --format to csv, jsonl, arrow or parquet",
+                "{}: cannot infer the format from the file name: unpack it, or set --format to csv, jsonl, arrow or \
+                 parquet",
                 self.file.display()
             ))),
         }

@@ -59,8 +59,9 @@ pub struct HttpUrl {
 impl HttpUrl {
     /// Parses `http://` and `https://` URLs without user and password.
     pub fn parse(text: &str) -> Option<HttpUrl> {
-        let url = Url::parse(text).ok().filter(|url| url.username().is_empty() && url.password().is_none())?;
-        if !matches!(url.scheme(), "http" | "https") {
+        let url = Url::parse(text).ok()?;
+        // A password with an unencoded slash would become part of the path, so `@` is rejected everywhere.
+        if !matches!(url.scheme(), "http" | "https") || text.contains('@') {
             return None;
         }
         Some(HttpUrl {

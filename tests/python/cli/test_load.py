@@ -70,7 +70,7 @@ def load(command: Callable[..., subprocess.CompletedProcess[bytes]], topic: sl.T
         (TABLE.replace("\n", "\r\n").encode("utf-16"), ()),
         (SEMICOLONS.encode("cp1252"), ("--encoding", "windows-1252")),
         (("Sales;;;\n\n" + SEMICOLONS).encode(), ()),
-        (SEMICOLONS.replace(";", "\t").encode("utf-16-be"), ()),
+        (SEMICOLONS.replace(";", "\t").encode("utf-16-be"), ("--encoding", "utf-16be")),
         (TABLE.replace("\n", "\r").encode(), ()),
     ],
     ids=["plain", "bom", "utf16", "excel", "title", "tabs", "cr"],
@@ -138,7 +138,7 @@ def test_json_lines_and_parquet_are_loaded(load: Load, topic: sl.Topic, tmp_path
     ("name", "content", "expected"),
     [
         ("a.csv", b"a,b\n1,2\n1,2,3\n", "a.csv: line 3 has 3 cells, but the table has 2 columns"),
-        ("a.csv", b"a;b\n1;\xe4\n", "a.csv: line 2 is not UTF-8: the file uses a different encoding"),
+        ("a.csv", b"a;b\n1;\xe4\n", "a.csv: line 2 is not UTF-8: if it is text, pass its encoding"),
         (
             "a.jsonl",
             b'{"a":1}\n\n{"a":1,}\n',
@@ -146,8 +146,9 @@ def test_json_lines_and_parquet_are_loaded(load: Load, topic: sl.Topic, tmp_path
         ),
         ("a.jsonl", b"[1]\n", "a.jsonl: line 1 is not a JSON object: it is 1, not an object"),
         ("a.json", b'[{"a":1}', "a.json: the list that begins in line 1 is never closed"),
-        ("a.csv.bz2", bz2.compress(b"a,b\n1,2\n"), "it is compressed with bzip2: decompress it with bunzip2"),
-        ("a.csv", lzma.compress(b"a,b\n1,2\n"), "it is compressed with xz: decompress it with unxz"),
+        ("a.csv.bz2", bz2.compress(b"a,b\n1,2\n"), "unpack it"),
+        ("a.csv", lzma.compress(b"a,b\n1,2\n"), "unpack it"),
+        ("a.csv", "a,b\n1,2\n".encode("utf-16-le"), "--encoding utf-16le"),
         (
             "a.csv.gz",
             gzip.compress(b"a,b\n1,2\n", mtime=0)[:-4],

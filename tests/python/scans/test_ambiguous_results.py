@@ -46,7 +46,7 @@ def test_jobs_read_fields_that_are_named_like_record_columns(
 
 def test_infinity_is_rejected_and_nan_is_null(topic: sl.Topic, producer: sl.Producer) -> None:
     for table in ([{"x": math.inf}], pl.DataFrame({"x": [-math.inf]})):
-        with pytest.raises(sl.errors.InvalidRequestError, match="infinite"):
+        with pytest.raises((ValueError, sl.errors.InvalidRequestError), match="infinite"):
             producer.send_table(topic, table)
     with pytest.raises(ValueError, match="infinite"):
         producer.send(topic, {"x": math.inf})

@@ -237,7 +237,7 @@ def test_dynamic_credentials_apply_only_after_old_ones_are_rejected(s3: MemoryS3
 @pytest.mark.parametrize(
     ("source", "expected"),
     [
-        ("print('hunter2'); raise SystemExit('session expired')", "credential_process .* failed: session expired"),
+        ("print('hunter2'); raise SystemExit('session expired')", "external process exited .* session expired"),
         (printing("hunter2", "2001-01-01T00:00:00Z"), "the credentials expired at 2001"),
     ],
 )
