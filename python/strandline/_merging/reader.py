@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeStream
 
     # Waits up to a timeout for a batch from any of the streams with these indexes.
-    Read = Callable[[list[int], float], tuple[int, pa.RecordBatch] | None]
+    _Read = Callable[[list[int], float], tuple[int, pa.RecordBatch] | None]
 
 # A partition that is ahead of the slowest one is paused once it has buffered its share of this many bytes.
 READ_AHEAD_BYTES = 128 << 20
@@ -93,7 +93,7 @@ class _Input:
 class OrderedMerge:
     """One merge in event time order. It controls its streams from the first read until `stop`."""
 
-    def __init__(self, streams: list[NativeStream], read: Read, options: MergeOptions) -> None:
+    def __init__(self, streams: list[NativeStream], read: _Read, options: MergeOptions) -> None:
         """Check that the streams can be merged, without reading them."""
         for stream in streams:
             position_columns(stream)

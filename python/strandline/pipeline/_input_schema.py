@@ -376,7 +376,7 @@ class InputSchema:
             is_selected = self.wanted_columns is None or not self.wanted_columns.isdisjoint({name, f"value.{name}"})
             if is_selected and self.spec.may_read(name):
                 problem = f"{name} of {self.input.topic} has values of a new type, so it would become text"
-                advice = f"give input {self.name!r} a schema that declares it as a string, or omit it with columns="
+                advice = f"give input {self.name!r} a schema that declares it as a string"
                 raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}: {advice}")
 
     def _too_many_fields(self, reason: str) -> PipelineError:

@@ -315,8 +315,8 @@ def test_null_in_non_optional_protobuf_field_raises(cluster: sl.Cluster) -> None
 @pytest.mark.parametrize(
     ("form", "cells"), [("json", [None, 9, "9"]), ("json", [None, {"a": 1}, 5]), ("avro", [9, "9"])], ids=str
 )
-@pytest.mark.parametrize("advice", ["schema", "columns"])
-def test_column_that_would_become_text_raises_until_it_is_declared_or_omitted(
+@pytest.mark.parametrize("advice", ["schema", "query"])
+def test_column_that_would_become_text_raises_until_it_is_declared_or_unused(
     cluster: sl.Cluster, form: str, cells: list[object], advice: str
 ) -> None:
     def run(query: str, **options: Any) -> int:
@@ -328,7 +328,8 @@ def test_column_that_would_become_text_raises_until_it_is_declared_or_omitted(
         with cluster.producer() as producer:
             producer.send_table("in", [{"x": cell, "name": "a"}], value_format=form, schema=schema)
 
-    cluster.schemas.set_compatibility("NONE")
+    with cluster.producer() as producer:
+        Subject(cluster, producer).ask("PUT", "/config/in-value", compatibility="NONE")
     for cell in cells[:-1]:
         send(cell)
         run("SELECT x FROM events")
@@ -340,7 +341,7 @@ def test_column_that_would_become_text_raises_until_it_is_declared_or_omitted(
         assert run("SELECT x FROM events", schema={"x": pa.string()}) == 1
         assert written(cluster, column="x")[-1] == str(cells[-1])
     else:
-        assert run("FROM events", columns=["name"]) == 1
+        assert run("SELECT name FROM events") == 1
 
 
 def test_column_whose_schema_has_several_types_is_logged(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
