@@ -34,7 +34,9 @@ def show(run: ViewRun, draw: Callable[[Any], object]) -> None:
 
     read = run.to_polars if _takes_polars(draw) else run.to_pandas
     if _shell() is None:
-        print(draw(read()))
+        drawing = draw(read())
+        print(drawing)
+        _close(_figure_of(drawing))
     else:
         Chart(run, read, draw).start()
 
@@ -153,12 +155,17 @@ def _figure_of(drawing: object) -> Any:
     return figure if figures is not None and isinstance(figure, figures.Figure) else None
 
 
+def _close(figure: Any) -> None:
+    """Close a figure. Otherwise pyplot would keep every figure, and show them after the next cell."""
+    if figure is not None and (pyplot := imported("matplotlib.pyplot")) is not None:
+        pyplot.close(figure)
+
+
 def _as_image(figure: Any) -> dict[str, str]:
-    """Render a figure, and close it. Otherwise pyplot would keep every figure, and show them after the next cell."""
+    """Render a figure, and close it."""
     image = io.BytesIO()
     try:
         figure.savefig(image, format="png", bbox_inches="tight")
     finally:
-        if (pyplot := imported("matplotlib.pyplot")) is not None:
-            pyplot.close(figure)
+        _close(figure)
     return {"image/png": base64.b64encode(image.getvalue()).decode(), "text/plain": repr(figure)}
