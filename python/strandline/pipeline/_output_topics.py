@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
+from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.topics import exists
 from strandline.pipeline import _topics as topics
 from strandline.pipeline._specs import PipelineError
@@ -80,6 +81,9 @@ class OutputTopics:
 
         if topic in self._writer.recreated:
             if not context.spec.has_explicit_start:
+                # After a migration, the topics may be copies whose origin the client is not permitted to see.
+                for name in [*(rows.topic for rows in context.spec.rows.values()), topic]:
+                    lineage_of_topic(context.client, name).check_visible(context.spec.job, name)
                 raise self._lost_results(topic)
             self._writer.recreated.remove(topic)
             advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"

@@ -134,7 +134,7 @@ def test_an_output_that_was_recreated_for_other_data_is_not_deleted(
     with cluster.producer() as producer:
         producer.send(recreated, {"due": 5})
     if runs_again:
-        billing.run(until="latest")
+        job(cluster, kind, tmp_path, start="latest").run(until="latest")
     billing.delete(outputs=True)
     assert set(cluster.topics()) == {"orders", output}
 
