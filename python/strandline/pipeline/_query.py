@@ -535,7 +535,8 @@ class Query:
 
         statement = self.spec.query[topic] if isinstance(self.spec.query, dict) else self.spec.query
         is_ordered = isinstance(statement, str) and parsed(statement).is_ordered
-        if not primary_sort_columns and table.num_rows > 1:
+        # Every integer is on a boundary of the implicit 1 ms windows, so any column could pass for a time there.
+        if not primary_sort_columns and table.num_rows > 1 and not self.spec.has_implicit_window:
             # The query may have renamed its time column, so look for it among the temporal columns.
             primary_sort_columns = _guess_time_columns(table, temporal, call, grid, is_ordered)[:1]
         # Other temporal columns break ties, unless the query's own ORDER BY already does.
