@@ -73,16 +73,24 @@ impl ClusterControl for LocalControl {
             let links = self.cluster.link_faults.lock().await.clone();
             let ids = self.cluster.ids();
 
+            let reachable_count = |id: NodeId| {
+                ids.iter().filter(|other| !links.is_cut(id, **other) && !links.is_cut(**other, id)).count()
+            };
+
             let brokers = ids.iter().filter_map(|id| {
                 let state = self.cluster.state(*id).ok()?;
                 Some(control::BrokerState {
                     id: *id,
                     state: state.to_string(),
                     reason: if let BrokerState::Died { reason } = state { Some(reason) } else { None },
-                    is_cut_off: ids.iter().any(|other| links.is_cut(*id, *other) || links.is_cut(*other, *id)),
+                    is_cut_off: reachable_count(*id) * 2 <= ids.len(),
                 })
             });
-            ClusterState { brokers: brokers.collect(), clock: self.clock.as_ref().map(|clock| clock.now()) }
+            ClusterState {
+                brokers: brokers.collect(),
+                has_cut_links: ids.iter().any(|id| reachable_count(*id) < ids.len()),
+                clock: self.clock.as_ref().map(|clock| clock.now()),
+            }
         })
     }
 

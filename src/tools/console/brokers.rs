@@ -6,21 +6,22 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
-use strandline_common::address::HostPort;
 use strandline_common::ids::NodeId;
 
+use super::Console;
 use super::answer::Problem;
 use super::sizes::Sizes;
-use super::{Console, OPTIONAL_TIMEOUT};
+use super::survey::{BrokerStatus, Survey};
 
 #[derive(Debug, Serialize)]
 pub(super) struct BrokerRow {
     id: NodeId,
-    address: String,
+    /// `None` if only the partitions' replica lists mention the broker.
+    address: Option<String>,
     rack: Option<String>,
+    /// Whether the broker is the active controller.
     is_controller: bool,
-    /// Whether the broker is fenced because it is down or starting, and so cannot lead partitions or serve clients.
-    is_fenced: bool,
+    state: BrokerStatus,
     /// The number of partitions that the broker leads.
     leads: usize,
     /// The number of replicas on the broker.
@@ -39,25 +40,8 @@ struct Disk {
 
 /// Handles `GET /api/brokers`.
 pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<BrokerRow>>, Problem> {
-    let admin = console.admin();
-    let topics = console.with_timeout(admin.list_all_topics()).await?;
-    let view = admin.network().view();
-
-    let clock = &admin.network().connector().clock;
-    let described = async {
-        // Older clusters do not return fenced brokers, and some users lack permission to describe the cluster.
-        tokio::select! {
-            brokers = admin.describe_brokers() => brokers.unwrap_or_default(),
-            () = clock.sleep(OPTIONAL_TIMEOUT) => Vec::new(),
-        }
-    };
-    let (described, sizes) = tokio::join!(described, Sizes::fetch(&console));
-
-    // Each entry is a broker and whether it is fenced. Client metadata lists only unfenced brokers.
-    let mut brokers: HashMap<NodeId, _> = view.brokers.values().map(|broker| (broker.id, (broker, false))).collect();
-    for broker in described.iter().filter(|broker| broker.is_fenced) {
-        brokers.insert(broker.broker.id, (&broker.broker, true));
-    }
+    let (survey, sizes) = tokio::join!(Survey::take(&console), Sizes::fetch(&console));
+    let Survey { topics, brokers, controller, view, .. } = survey?;
 
     let mut leader_counts = HashMap::new();
     let mut replica_counts = HashMap::new();
@@ -70,7 +54,7 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
         }
     }
 
-    let rows = brokers.into_values().map(|(broker, is_fenced)| {
+    let rows = brokers.into_iter().map(|broker| {
         let dirs = sizes.0.get(&broker.id);
         let disks = dirs.into_iter().flatten().map(|dir| Disk {
             path: dir.path.clone(),
@@ -79,17 +63,15 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Vec<
         });
         BrokerRow {
             id: broker.id,
-            address: HostPort::new(&broker.host, broker.port).to_string(),
-            rack: broker.rack.clone(),
-            is_controller: view.controller == Some(broker.id),
-            is_fenced,
+            address: broker.address.map(|address| address.to_string()),
+            rack: view.brokers.get(&broker.id).and_then(|listed| listed.rack.clone()),
+            is_controller: controller == Some(broker.id),
+            state: broker.status,
             leads: leader_counts.get(&broker.id).copied().unwrap_or(0),
             replicas: replica_counts.get(&broker.id).copied().unwrap_or(0),
             size: dirs.map(|dirs| dirs.iter().flat_map(|dir| &dir.replicas).map(|replica| replica.size).sum()),
             disks: disks.collect(),
         }
     });
-    let mut rows: Vec<BrokerRow> = rows.collect();
-    rows.sort_by_key(|row| row.id);
-    Ok(Json(rows))
+    Ok(Json(rows.collect()))
 }

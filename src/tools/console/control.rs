@@ -35,6 +35,8 @@ pub trait ClusterControl: Debug + Send + Sync {
 pub struct ClusterState {
     /// All brokers, running or not.
     pub brokers: Vec<BrokerState>,
+    /// Whether any link between two brokers is cut.
+    pub has_cut_links: bool,
     /// The manual clock's time in milliseconds since the Unix epoch, or `None` if the cluster uses the system clock.
     pub clock: Option<Timestamp>,
 }
@@ -48,7 +50,7 @@ pub struct BrokerState {
     pub state: String,
     /// The reason that the broker died.
     pub reason: Option<String>,
-    /// Whether a link to another broker is cut.
+    /// Whether cut links separate the broker from a majority of the brokers.
     pub is_cut_off: bool,
 }
 

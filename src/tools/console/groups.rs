@@ -1,28 +1,34 @@
 //! `/api/groups` lists groups and their lag. `/api/group` returns one group's members and partitions.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
+use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
-use strandline_admin::groups::GroupDescription;
-use strandline_admin::share_groups::{GroupOffsets, SharePartitionBacklog};
+use strandline_admin::share_groups::SharePartitionBacklog;
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_network::metadata::CachedTopicMetadata;
+use strandline_scan::find::OFFSETS_TOPIC;
 
-use super::Console;
 use super::answer::{Page, Params, Problem, Rows};
 use super::jobs::group_state;
-use super::lag::{self, Lags};
+use super::lag::{self, GroupProgress, Lags, Total};
+use super::{Console, REQUEST_TIMEOUT};
 
 /// The number of groups to describe concurrently.
-const CONCURRENCY: usize = 8;
+const CONCURRENCY: usize = 64;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
     /// A substring of the group id.
     search: Option<String>,
+    /// Whether to list the groups with the most lag first.
+    #[serde(default)]
+    by_lag: bool,
 }
 
 /// The query parameters of `/api/group`. The id is not a path segment, because a group may be named `..`.
@@ -47,8 +53,18 @@ pub(super) struct GroupRow {
     /// The member count, or `None` if the coordinator does not respond.
     members: Option<usize>,
     topics: Vec<String>,
-    /// The number of records after the group's committed offsets.
+    /// The number of records after the group's committed offsets, or `None` if it is unknown.
     lag: Option<i64>,
+    /// Whether `lag` omits partitions.
+    is_partial: bool,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Groups {
+    total: usize,
+    rows: Vec<GroupRow>,
+    /// Why groups may be missing or out of order.
+    notes: Vec<String>,
 }
 
 /// Handles `GET /api/groups`.
@@ -56,52 +72,58 @@ pub(super) async fn list(
     State(console): State<Arc<Console>>,
     Params(selection): Params<Selection>,
     Params(page): Params<Page>,
-) -> Result<Json<Rows<GroupRow>>, Problem> {
-    // Refresh the metadata first, because looking up end offsets requires each partition's leader.
-    console.with_timeout(console.admin().list_all_topics()).await?;
+) -> Result<Json<Groups>, Problem> {
+    let topics = all_topics(&console).await?;
     let mut groups = console.with_timeout(console.admin().list_groups()).await?;
     if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
         groups.retain(|group| group.id.to_lowercase().contains(&search));
     }
     let total = groups.len();
-
-    let requests = page.slice(groups).into_iter().map(|group| async {
-        let described = describe(&console, &group.id).await;
-        let pipeline = group_state(&console, &group.id).await;
-        ((group, pipeline), described.ok())
-    });
-    let groups: Vec<_> = stream::iter(requests).buffered(CONCURRENCY).collect().await;
-
-    let mut partitions: Vec<&TopicPartition> = Vec::new();
-    for (_, offsets) in groups.iter().filter_map(|(_, described)| described.as_ref()) {
-        partitions.extend(offsets.committed.keys());
+    // Sorting by lag requires the lag of every group. Otherwise, only one page is measured.
+    if !selection.by_lag {
+        groups = page.slice(groups);
     }
-    let ends = lag::ends(&console, partitions).await;
-    let offsets = groups.iter().filter_map(|(_, described)| described.as_ref()).map(|(_, offsets)| offsets);
-    let lags = Lags::count(&console, offsets.collect(), &ends).await;
 
-    let rows = groups.into_iter().map(|((group, pipeline), described)| {
-        let (members, offsets) = match described {
-            Some((described, offsets)) => (Some(described.members.len()), Some(offsets)),
-            None => (None, None),
-        };
-
-        let names = offsets.iter().flat_map(|offsets| offsets.committed.keys());
-        let mut topics: Vec<String> = names.map(|name| name.topic.clone()).collect();
-        topics.sort_unstable();
+    let progress = describe_all(&console, groups.iter().map(|group| group.id.clone()).collect(), &topics).await;
+    let lags = Lags::count(&console, &Vec::from_iter(progress.values())).await;
+    let mut rows = Vec::new();
+    for group in groups {
+        let progress = progress.get(&group.id);
+        let lag = progress.map_or(Total::UNKNOWN, |progress| lags.total(progress));
+        let partitions = progress.iter().flat_map(|progress| &progress.partitions);
+        let mut topics: Vec<String> = partitions.map(|name| name.topic.clone()).collect();
         topics.dedup();
 
-        GroupRow {
+        rows.push(GroupRow {
             id: group.id,
             state: group.state,
-            pipeline,
+            pipeline: None,
             kind: group.group_type,
-            members,
+            members: progress.map(|progress| progress.description.members.len()),
             topics,
-            lag: offsets.map(|offsets| lags.total(&offsets)),
+            lag: lag.value,
+            is_partial: lag.is_partial,
+        });
+    }
+
+    let mut notes = Vec::new();
+    let offsets_topic = topics.iter().find(|topic| *topic.name == *OFFSETS_TOPIC);
+    if offsets_topic.is_some_and(|topic| topic.partitions.iter().any(|partition| partition.leader.is_none())) {
+        notes.push(format!("Groups may be missing, because a partition of {OFFSETS_TOPIC} has no leader."));
+    }
+    if selection.by_lag {
+        if rows.iter().any(|row| row.lag.is_none() && row.is_partial) {
+            notes.push("Groups whose lag is unknown are listed last.".to_owned());
         }
-    });
-    Ok(Json(Rows { total, rows: rows.collect() }))
+        rows.sort_by_key(|row| Reverse(row.lag));
+        rows = page.slice(rows);
+    }
+
+    let states = join_all(rows.iter().map(|row| group_state(&console, &row.id))).await;
+    for (row, state) in rows.iter_mut().zip(states) {
+        row.pipeline = state;
+    }
+    Ok(Json(Groups { total, rows, notes }))
 }
 
 #[derive(Debug, Serialize)]
@@ -114,11 +136,15 @@ pub(super) struct Group {
     /// The assignor.
     protocol: String,
     members: Vec<Member>,
-    /// The number of records after the group's committed offsets.
-    lag: i64,
-    /// The largest time lag among this page's partitions: how much older the next record is than the newest record, in
+    /// The number of records after the group's committed offsets, or `None` if it is unknown.
+    lag: Option<i64>,
+    /// Whether `lag` omits partitions.
+    is_partial: bool,
+    /// The largest time lag of any partition: how much older the next record is than the newest record, in
     /// milliseconds.
     behind: Option<i64>,
+    /// Whether `behind` omits partitions.
+    is_behind_partial: bool,
     /// For a share group, the job counts summed over all partitions.
     #[serde(skip_serializing_if = "Option::is_none")]
     jobs: Option<JobCounts>,
@@ -177,9 +203,9 @@ pub(super) async fn get(
     Params(GroupQuery { id, by_lag }): Params<GroupQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Group>, Problem> {
-    // Refresh the metadata first, because looking up end offsets requires each partition's leader.
-    console.with_timeout(console.admin().list_all_topics()).await?;
-    let (described, offsets) = describe(&console, &id).await?;
+    let group = describe(&console, &id, &all_topics(&console).await?).await?;
+    let described = &group.description;
+    let offsets = &group.offsets;
     let committed = &offsets.committed;
     let jobs = described.is_share_group().then(|| JobCounts::sum(offsets.jobs.values()));
     // Brokers describe an unknown group as "Dead".
@@ -191,45 +217,33 @@ pub(super) async fn get(
     for member in &described.members {
         client_ids.extend(member.assignment.iter().map(|partition| (partition, &member.client_id)));
     }
-    let mut names: Vec<&TopicPartition> = committed.keys().chain(client_ids.keys().copied()).collect();
-    names.sort_unstable();
-    names.dedup();
 
-    let ends = lag::ends(&console, names.clone()).await;
-    let lags = Lags::count(&console, vec![&offsets], &ends).await;
+    let lags = Lags::count(&console, &[&group]).await;
+    let lagging = committed.iter().filter(|(name, _)| lags.get(&group, name).is_some_and(|lag| lag > 0));
+    let behind = lag::behind(&console, lagging.map(|(name, next)| (name.clone(), next.offset)).collect()).await;
 
     let mut rows: Vec<LagRow> = Vec::new();
-    for name in names {
-        let committed = committed.get(name).map(|committed| committed.offset);
-        let end = ends.get(name).copied();
+    for name in &group.partitions {
+        let lag = lags.get(&group, name);
         rows.push(LagRow {
             topic: name.topic.clone(),
             partition: name.partition,
-            committed,
-            end,
-            lag: lags.get(&offsets, name),
-            behind: None,
+            committed: committed.get(name).map(|committed| committed.offset),
+            end: lags.end(name),
+            lag,
+            behind: if lag == Some(0) { Some(0) } else { behind.get(name).copied() },
             client_id: client_ids.get(name).map(|client_id| (*client_id).clone()),
             jobs: offsets.jobs.get(name).map(|jobs| JobCounts::sum(std::iter::once(jobs))),
         });
     }
 
+    let lag = lags.total(&group);
+    let behind = Total::of(rows.iter().map(|row| row.behind), i64::max);
     if by_lag.unwrap_or(false) {
-        rows.sort_by_key(|row| std::cmp::Reverse(row.lag));
-    }
-    let total = rows.len();
-    let mut rows = page.slice(rows);
-
-    // The lag in time costs a fetch per partition, so it is measured only for the lagging rows of this page.
-    let lagging = rows.iter().filter(|row| row.lag.is_some_and(|lag| lag > 0));
-    let lagging = lagging.map(|row| (TopicPartition::new(&row.topic, row.partition), row.committed.unwrap_or(0)));
-    let behind = lag::behind(&console, lagging.collect()).await;
-    for row in &mut rows {
-        let is_done = row.lag == Some(0);
-        row.behind =
-            if is_done { Some(0) } else { behind.get(&TopicPartition::new(&row.topic, row.partition)).copied() };
+        rows.sort_by_key(|row| Reverse(row.lag));
     }
 
+    let described = group.description;
     let pipeline = group_state(&console, &id).await;
     let members = described.members.into_iter().map(|member| {
         let mut partitions: BTreeMap<String, Vec<i32>> = BTreeMap::new();
@@ -251,18 +265,42 @@ pub(super) async fn get(
         pipeline,
         protocol: described.protocol,
         members: members.collect(),
-        lag: lags.total(&offsets),
+        lag: lag.value,
+        is_partial: lag.is_partial,
         jobs,
-        behind: rows.iter().filter_map(|row| row.behind).max(),
-        partitions: Rows { total, rows },
+        behind: behind.value,
+        is_behind_partial: behind.is_partial,
+        partitions: Rows { total: rows.len(), rows: page.slice(rows) },
     }))
 }
 
+/// Returns all topics, sorted by name. This refreshes the leaders, which looking up end offsets requires.
+async fn all_topics(console: &Console) -> Result<Vec<Arc<CachedTopicMetadata>>, Problem> {
+    let mut topics = console.with_timeout(console.admin().list_all_topics()).await?;
+    topics.sort_by(|left, right| left.name.cmp(&right.name));
+    Ok(topics)
+}
+
+/// Returns the groups whose coordinators respond in time, by id.
+async fn describe_all(
+    console: &Console,
+    ids: Vec<String>,
+    topics: &[Arc<CachedTopicMetadata>],
+) -> HashMap<String, GroupProgress> {
+    let requests = ids.into_iter().map(|id| async move {
+        let progress = describe(console, &id, topics).await.ok()?;
+        Some((id, progress))
+    });
+    let deadline = console.admin().network().connector().clock.sleep(REQUEST_TIMEOUT);
+    let responses: Vec<_> = stream::iter(requests).buffer_unordered(CONCURRENCY).take_until(deadline).collect().await;
+    responses.into_iter().flatten().collect()
+}
+
 /// Returns a group and its offsets.
-async fn describe(console: &Console, id: &str) -> Result<(GroupDescription, GroupOffsets), Problem> {
+async fn describe(console: &Console, id: &str, topics: &[Arc<CachedTopicMetadata>]) -> Result<GroupProgress, Problem> {
     let described = console.with_timeout(console.admin().describe_groups(&[id.to_owned()])).await?.pop();
     let (_, described) = described.ok_or_else(|| Problem::missing(format!("there is no group {id:?}")))?;
     let described = described?;
     let offsets = console.with_timeout(console.admin().offsets_of(&described)).await?;
-    Ok((described, offsets))
+    Ok(GroupProgress::new(described, offsets, topics))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
-use strandline_admin::jobs::StreamingJobDescription;
+use strandline_admin::jobs::{StreamingJobDescription, StreamingJobState};
 use strandline_common::job_names;
 
 use super::answer::{Page, Params, Problem};
@@ -41,7 +41,7 @@ pub(super) async fn list(
     if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
         jobs.retain(|job| job.name.to_lowercase().contains(&search));
     }
-    jobs.sort_by_key(|job| !job.report.state.is_down() && !job.report.stalled);
+    jobs.sort_by_key(|job| !job.report.state.is_down() && !is_stalled(job));
 
     let total = jobs.len();
     let mut rows = page.slice(jobs);
@@ -61,6 +61,13 @@ pub(super) async fn get(
     }
     console.admin().add_job_lags(&mut listing.jobs, REQUEST_TIMEOUT).await;
     listing.jobs.pop().map(Json).ok_or_else(|| Problem::missing(format!("job {name:?} not found")))
+}
+
+/// Returns whether a process runs the job, but an error or a blockage keeps it from making progress.
+pub(super) fn is_stalled(job: &StreamingJobDescription) -> bool {
+    let report = &job.report;
+    let is_blocked = report.state == StreamingJobState::Waiting && report.error.is_some();
+    report.stalled || is_blocked || report.state == StreamingJobState::Retrying
 }
 
 /// Lists jobs on a best-effort basis with a short timeout, for pages where they are optional.

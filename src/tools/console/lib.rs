@@ -6,7 +6,7 @@
 //! | path | what it returns | file |
 //! |---|---|---|
 //! | `/` | the page | `page` |
-//! | `/api/cluster` | the brokers, and the health of all partitions | `cluster` |
+//! | `/api/cluster` | the brokers, and the health of all partitions | `cluster`, `survey` |
 //! | `/api/brokers` | each broker with its partitions and disks | `brokers` |
 //! | `/api/topics`, `/api/topics/{name}`, `.../partitions`, `.../configs` | topics | `topics`, `partitions`, `configs` |
 //! | `/api/topics/{name}/records`, `.../record`, `.../export` | records | [`records`] |
@@ -20,6 +20,8 @@
 //!
 //! **Every response is bounded**: lists are paginated, records are truncated, and a search stops at a time limit and
 //! returns a cursor. An unresponsive broker delays a response by a few seconds at most.
+//!
+//! **Unknown is never zero**: a figure that could not be measured is null, and a total that omits something says so.
 //!
 //! **The console is read-only by default**: a mutating request is rejected unless [`Options::can_change`] is set. It
 //! must also carry an `Origin`, which [`only_from_here`](crate::http::only_from_here) compares with the server's
@@ -43,9 +45,11 @@ mod records;
 mod server;
 mod sizes;
 mod subjects;
+mod survey;
 mod topics;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use axum::Router;
@@ -88,9 +92,28 @@ pub struct Options {
 struct Console {
     admin: Admin,
     options: Options,
+    /// Set once the cluster has denied describing its quorum, because each further denial would be audited.
+    is_quorum_hidden: AtomicBool,
 }
 
 impl Console {
+    fn new(admin: Admin, options: Options) -> Arc<Console> {
+        Arc::new(Console { admin, options, is_quorum_hidden: AtomicBool::new(false) })
+    }
+
+    /// Returns the monotonic time.
+    fn now(&self) -> Duration {
+        self.admin.network().connector().clock.monotonic()
+    }
+
+    /// Returns the result of `work`, or `None` if it takes longer than `timeout`.
+    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            result = work => Some(result),
+            () = self.admin.network().connector().clock.sleep(timeout) => None,
+        }
+    }
+
     /// Returns the admin client.
     fn admin(&self) -> &Admin {
         if let Some(control) = &self.options.control {
@@ -121,7 +144,7 @@ impl Console {
 /// Returns the console's page and API for the cluster of `admin`. Wrap it in
 /// [`only_from_here`](crate::http::only_from_here).
 pub fn router(admin: Admin, options: Options) -> Router {
-    pages(Arc::new(Console { admin, options }))
+    pages(Console::new(admin, options))
 }
 
 fn pages(console: Arc<Console>) -> Router {
@@ -132,7 +155,7 @@ fn pages(console: Arc<Console>) -> Router {
         .route("/topics/{name}", get(topics::get))
         .route("/topics/{name}/partitions", get(partitions::get))
         .route("/topics/{name}/configs", get(configs::get).post(configs::post))
-        .route("/topics/{name}/records", get(records::get))
+        .route("/topics/{name}/records", get(records::get).post(records::get))
         .route("/topics/{name}/record", get(records::one::get))
         .route("/topics/{name}/export", get(records::export::get))
         .route("/find", get(find::get))

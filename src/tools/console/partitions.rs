@@ -4,13 +4,20 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use strandline_common::ids::{LeaderEpoch, NodeId, Offset, TopicPartition};
 use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST};
 
 use super::answer::{Page, Params, Problem, Rows};
 use super::sizes::Sizes;
 use super::{Console, OPTIONAL_TIMEOUT, topics};
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Selection {
+    /// Whether to list only leaderless and under-replicated partitions.
+    #[serde(default)]
+    unhealthy: bool,
+}
 
 #[derive(Debug, Serialize)]
 pub(super) struct PartitionRow {
@@ -32,11 +39,14 @@ pub(super) struct PartitionRow {
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
+    Params(selection): Params<Selection>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<PartitionRow>>, Problem> {
     let topic = topics::find(&console, &name).await?;
-    let total = topic.partitions.len();
-    let shown = page.slice((0..).zip(&topic.partitions).collect());
+    let mut partitions: Vec<_> = (0..).zip(&topic.partitions).collect();
+    partitions.retain(|(_, partition)| !selection.unhealthy || topics::is_unhealthy(partition));
+    let total = partitions.len();
+    let shown = page.slice(partitions);
 
     let offsets = async |timestamp| {
         let queries = shown.iter().map(|(index, _)| (TopicPartition::new(&*name, *index), timestamp));

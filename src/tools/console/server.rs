@@ -2,7 +2,6 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
 use std::time::Duration;
 
 use strandline_admin::Admin;
@@ -35,7 +34,7 @@ pub async fn serve(admin: Admin, options: Options, host: &str, port: u16) -> io:
     let listener = connector.transport.bind(host, port).await?;
     let url = format!("http://{}/", shown(host, listener.local_addr()?));
 
-    let console = Arc::new(Console { admin, options });
+    let console = Console::new(admin, options);
     // `/metrics` skips the `Host` check, because Prometheus may use another name for this machine.
     let router = metrics::router(console.clone()).merge(http::only_from_here(pages(console), vec![host.to_owned()]));
 

@@ -49,16 +49,12 @@ impl Console {
         &self,
         request: impl Future<Output = Result<T, RegistryError>>,
     ) -> Result<T, Problem> {
-        tokio::select! {
-                    response = request => response.map_err(|error| if error.is_missing() {
-        Problem::missing(error.to_string())
-        } else {
-        Problem::failed(error.to_string())
-        }),
-                    () = self.admin.network().connector().clock.sleep(REQUEST_TIMEOUT) => {
-                        Err(Problem::failed(format!("the schema registry did not respond within {REQUEST_TIMEOUT:?}")))
-                    }
-                }
+        match self.within(REQUEST_TIMEOUT, request).await {
+            Some(Ok(response)) => Ok(response),
+            Some(Err(error)) if error.is_missing() => Err(Problem::missing(error.to_string())),
+            Some(Err(error)) => Err(Problem::failed(error.to_string())),
+            None => Err(Problem::failed(format!("the schema registry did not respond within {REQUEST_TIMEOUT:?}"))),
+        }
     }
 }
 

@@ -13,7 +13,7 @@ use strandline_admin::configs::{ConfigResource, mirror_state};
 use strandline_admin::jobs::StreamingJobDescription;
 use strandline_admin::record_counts::OffsetRange;
 use strandline_common::ids::{Offset, TopicPartition};
-use strandline_network::metadata::CachedTopicMetadata;
+use strandline_network::metadata::{CachedPartitionMetadata, CachedTopicMetadata};
 use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, ListedOffset};
 
 use super::answer::{Page, Params, Problem, Rows};
@@ -31,6 +31,9 @@ pub(super) struct TopicsQuery {
     by_size: Option<bool>,
     /// Whether to include Kafka's internal topics and the internal topics of jobs.
     internal: Option<bool>,
+    /// Whether to list only topics with leaderless or under-replicated partitions, including internal topics.
+    #[serde(default)]
+    unhealthy: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -48,7 +51,11 @@ pub(super) struct TopicRow {
     /// Whether `records` includes offsets that were not counted, and that may not be records.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_estimate: bool,
-    /// The sum of the end offsets.
+    /// Whether `records` omits partitions.
+    is_partial: bool,
+    /// Whether `size` omits partitions.
+    is_size_partial: bool,
+    /// The sum of the end offsets, if all are known.
     written: Option<Offset>,
     /// The size in bytes, counting one replica per partition plus the remote records.
     size: Option<i64>,
@@ -77,12 +84,13 @@ pub(super) async fn list(
     Params(query): Params<TopicsQuery>,
     Params(page): Params<Page>,
 ) -> Result<Json<Rows<TopicRow>>, Problem> {
-    let with_internal = query.internal.unwrap_or(false);
+    let with_internal = query.internal.unwrap_or(false) || query.unhealthy;
     let mut topics = console.with_timeout(console.admin().list_topics_with_internal(with_internal)).await?;
 
     let jobs = super::jobs::available(&console).await;
     let job_topics: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
     topics.retain(|topic| with_internal || !job_topics.contains(&*topic.name));
+    topics.retain(|topic| !query.unhealthy || topic.partitions.iter().any(is_unhealthy));
     if let Some(search) = query.search.map(|search| search.to_lowercase()) {
         topics.retain(|topic| topic.name.to_lowercase().contains(&search));
     }
@@ -115,6 +123,11 @@ pub(super) async fn get(
     let mirror = configs.ok().and_then(|mut described| mirror_state(&described.pop()?.1.ok()?));
     let mirror = mirror.map(|mirror| (mirror.source_cluster_id, mirror.state));
     Ok(Json(TopicRow { mirror, ..row }))
+}
+
+/// Returns whether a partition is leaderless or under-replicated.
+pub(super) fn is_unhealthy(partition: &CachedPartitionMetadata) -> bool {
+    partition.leader.is_none() || partition.isr.len() < partition.replicas.len()
 }
 
 /// Returns the metadata of a topic.
@@ -161,11 +174,14 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
         }
     }
 
+    let counted = partition_counts(ranges.iter().map(|range| &range.partition));
+    let sized = partition_counts(sizes.partitions().into_keys());
     let remote = sizes.remote();
     let lags = sizes.table_lags();
     let sizes = sizes.topics();
     let row = |topic: &Arc<CachedTopicMetadata>| {
         let (records, written) = sums.get(&*topic.name).copied().unzip();
+        let is_partial = counted.get(&*topic.name) != Some(&topic.partitions.len());
         let leaderless = topic.partitions.iter().filter(|partition| partition.leader.is_none());
         let out_of_sync = topic
             .partitions
@@ -180,7 +196,9 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
             out_of_sync: out_of_sync.count(),
             records,
             is_estimate: estimated.contains(&&*topic.name),
-            written,
+            is_partial,
+            is_size_partial: sized.get(&*topic.name) != Some(&topic.partitions.len()),
+            written: if is_partial { None } else { written },
             size: sizes.get(&*topic.name).copied(),
             remote_size: remote.get(&*topic.name).copied().filter(|size| *size > 0),
             table: lags.get(&*topic.name).map(|lag| TableRow { name: format!("topics.{}", topic.name), lag_ms: *lag }),
@@ -188,4 +206,13 @@ async fn rows(console: &Console, topics: &[Arc<CachedTopicMetadata>], sizes: &Si
         }
     };
     topics.iter().map(row).collect()
+}
+
+/// Returns the number of partitions of each topic.
+fn partition_counts<'a>(partitions: impl Iterator<Item = &'a TopicPartition>) -> HashMap<&'a str, usize> {
+    let mut counts = HashMap::new();
+    for partition in partitions {
+        *counts.entry(partition.topic.as_str()).or_insert(0) += 1;
+    }
+    counts
 }

@@ -81,6 +81,9 @@ pub struct StreamingJobRunReport {
     pub rejected: Option<String>,
     /// The error of a failed or retrying job, or what blocks a waiting job.
     pub error: Option<String>,
+    /// Where the error of a failed job was raised, and the errors that caused it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traceback: Option<String>,
     /// Whether the job has been blocked for longer than its stall timeout.
     pub stalled: bool,
     /// What the job is waiting for.

@@ -108,6 +108,7 @@ pub struct SchemaToJsonDecoder {
     /// The schema caches for values (index 0) and keys (index 1).
     caches: [Mutex<SchemaCache>; 2],
     problem: OnceLock<String>,
+    registry_failure: OnceLock<String>,
 }
 
 #[derive(Default)]
@@ -127,7 +128,13 @@ impl std::fmt::Debug for SchemaToJsonDecoder {
 impl SchemaToJsonDecoder {
     /// Creates a decoder for `topic`.
     pub fn new(topic: &str, catalog: SchemaLookup) -> SchemaToJsonDecoder {
-        SchemaToJsonDecoder { topic: topic.to_owned(), catalog, caches: Default::default(), problem: OnceLock::new() }
+        SchemaToJsonDecoder {
+            topic: topic.to_owned(),
+            catalog,
+            caches: Default::default(),
+            problem: OnceLock::new(),
+            registry_failure: OnceLock::new(),
+        }
     }
 
     /// Returns the first error from decoding a value that appeared to have a schema.
@@ -135,9 +142,14 @@ impl SchemaToJsonDecoder {
         self.problem.get().map(String::as_str)
     }
 
+    /// Returns the first error that concerns the registry as a whole, after which nothing more was decoded.
+    pub fn registry_failure(&self) -> Option<&str> {
+        self.registry_failure.get().map(String::as_str)
+    }
+
     /// Returns the key or the value as JSON, if it has a schema.
     #[inline]
-    fn json(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
+    pub fn json(&self, record: &RecordView<'_>, form: ColumnForm) -> Option<String> {
         let data = if form == ColumnForm::Key { record.key } else { record.value }?;
         if data.first() != Some(&0) && record.headers.is_empty() { None } else { self.decode(record, form, data) }
     }
@@ -158,6 +170,9 @@ impl SchemaToJsonDecoder {
         let found = self.fetch_schema(&mut known, id, form).map_err(|error| {
             let is_schema_error = matches!(&error, ScanError::Registry(error) if error.is_schema_error());
             known.unknown_id_count = if is_schema_error { known.unknown_id_count + 1 } else { MAX_UNKNOWN };
+            if !is_schema_error && matches!(error, ScanError::Registry(_)) {
+                self.registry_failure.get_or_init(|| error.to_string());
+            }
             self.record_problem(form, || error.to_string());
         });
         known.schemas.entry(id).or_insert(found.ok()).clone()

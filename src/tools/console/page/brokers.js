@@ -1,15 +1,20 @@
 // The brokers view. For an embedded cluster, it also controls the brokers, the network and the clock.
 
-import { api, change, every, fill, h, number, report, size, time } from "./dom.js";
-import { table } from "./table.js";
+import { change, enable, outcome } from "./action.js";
+import { figure, fill, h, number, size, time } from "./dom.js";
+import { api, watch } from "./load.js";
+import { column, table } from "./table.js";
 
-/** The actions available in each broker state. */
-const CHANGES = {
-  running: { stop: "Stop", kill: "Kill", pause: "Pause" },
-  paused: { resume: "Resume", kill: "Kill" },
-  stopped: { start: "Start" },
-  died: { start: "Start" },
+/** Each action on a broker: its button, the states in which it applies, and its outcome. No button ever moves. */
+const ACTIONS = {
+  start: ["Start", ["stopped", "died"], "Started."],
+  stop: ["Stop", ["running"], "Stopped."],
+  kill: ["Kill", ["running", "paused"], "Killed."],
+  pause: ["Pause", ["running"], "Paused."],
+  resume: ["Resume", ["paused"], "Resumed."],
+  cut_off: ["Cut off", ["running", "paused", "stopped", "died"], "Links cut."],
 };
+const CLOCK_STEPS = { "1 minute": "1m", "1 hour": "1h", "1 day": "1d", "7 days": "7d" };
 
 /** Shows the free space on a broker's disks. */
 function disks(broker) {
@@ -18,99 +23,127 @@ function disks(broker) {
   );
 }
 
+/** Shows a broker's state. The process that hosts a broker knows why it is down, but not whether it serves clients. */
+function stateOf({ control, state }) {
+  const name = control && control.state !== "running" ? control.state : state;
+  const kind = { running: "", paused: "state warn", fenced: "state warn", unknown: "state warn" }[name] ?? "state bad";
+  return [
+    h("span", { class: kind, title: control?.reason }, name),
+    control?.is_cut_off && [" ", h("span", { class: "state warn" }, "cut off")],
+  ];
+}
+
 export function showBrokers(place, { signal }) {
-  const column = (head, cell, kind = "number", title) => ({ head, cell, kind, title });
-  const state = h("div");
-  const wrong = h("div");
-  const clock = h("div");
-  const problems = h("div");
   let controlled = null;
   let brokers = [];
+  let isStale = false;
 
-  async function act(what) {
-    report(wrong, null);
-    place.setAttribute("aria-busy", "true");
-    try {
-      controlled = await change("control", what);
+  /** Creates a button that sends `action`, and shows `done` or an error in `result`. */
+  function button(text, label, action, result, done) {
+    const act = async () => {
+      controlled = await change("control", action);
       show();
-    } catch (error) {
-      report(wrong, error);
+      reloads.forEach((reload) => reload());
+      return done;
+    };
+    return h("button", { type: "button", "data-action": true, "aria-label": label, onclick: () => result.run(act) }, text);
+  }
+
+  /** The cell with each broker's controls, by id. */
+  const controls = new Map();
+  function controlsOf(id) {
+    if (!controls.has(id)) controls.set(id, { element: h("div", { class: "controls" }), buttons: null });
+    return controls.get(id);
+  }
+  function showControls({ id, state, is_cut_off: isCutOff }) {
+    const cell = controlsOf(id);
+    if (cell.buttons === null) {
+      const result = outcome();
+      cell.buttons = Object.entries(ACTIONS).map(([action, [text, , done]]) => {
+        const label = action === "cut_off" ? `Cut the network between broker ${id} and the others` : `${text} broker ${id}`;
+        return [action, button(text, label, { [action]: id }, result, done)];
+      });
+      cell.element.append(result.element, ...cell.buttons.map(([, element]) => element));
     }
-    place.removeAttribute("aria-busy");
-    await load();
-  }
-  const button = (text, what, label = text) =>
-    h("button", { type: "button", "aria-label": label, onclick: () => act(what) }, text);
-
-  function controls({ id, control }) {
-    if (!control || !controlled.can_change) return null;
-    const choices = Object.entries(CHANGES[control.state] ?? {});
-    const links = controlled.brokers.length > 1 && !control.is_cut_off;
-    return h(
-      "span",
-      { class: "controls" },
-      choices.map(([what, text]) => button(text, { [what]: id }, `${text} broker ${id}`)),
-      links && button("Cut off", { cut_off: id }, `Cut the network between broker ${id} and the others`),
-    );
-  }
-  function stateOf({ control, is_fenced: fenced }) {
-    const name = control?.state ?? (fenced ? "fenced" : "running");
-    const kind = { running: "", paused: "state warn", fenced: "state warn" }[name] ?? "state bad";
-    return [
-      h("span", { class: kind, title: control?.reason }, name),
-      control?.is_cut_off && [" ", h("span", { class: "state warn" }, "cut off")],
-    ];
-  }
-  const columns = [
-    column("Broker", (broker) => broker.id),
-    column("Address", (broker) => broker.address ?? "–", ""),
-    column("State", stateOf, ""),
-    column("", (broker) => broker.is_controller && "controller", "", "The broker for admin requests"),
-    column("Leads", (broker) => number(broker.leads), "number", "Partitions that it leads"),
-    column("Replicas", (broker) => number(broker.replicas)),
-    column("Size", (broker) => size(broker.size)),
-    column("Disk", disks, ""),
-    column("Rack", (broker) => broker.rack ?? "–", ""),
-  ];
-  const list = table({ label: "Brokers", id: (broker) => broker.id, columns: [...columns, column("", controls, "wide")] });
-  place.replaceChildren(wrong, state, h("div", { class: "scroll" }, list.element), problems, clock);
-
-  /** Shows the cluster-wide controls: healing the network and advancing the clock. */
-  function showCluster() {
-    if (!controlled?.can_change) return fill(clock);
-    const isCut = controlled.brokers.some((broker) => broker.is_cut_off);
-    const heal = isCut && h("p", null, button("Heal the network", "heal"), " opens all links between the brokers.");
-    if (controlled.clock === null) return fill(clock, heal);
-    const steps = { "1 minute": "1m", "1 hour": "1h", "1 day": "1d", "7 days": "7d" };
-    const advance = Object.entries(steps).map(([text, step]) => button(text, { advance: step }, `Advance the clock by ${text}`));
-    fill(clock, heal, h("p", { class: "clock" }, "Clock ", time(controlled.clock), " Advance by ", advance));
+    const canCut = controlled.brokers.length > 1 && !isCutOff;
+    for (const [action, element] of cell.buttons) enable(element, ACTIONS[action][1].includes(state) && (action !== "cut_off" || canCut));
   }
 
-  /** Shows every broker that responded, or that the embedded cluster controls. */
+  const list = table({
+    label: "Brokers",
+    id: (broker) => broker.id,
+    columns: [
+      column("Broker", (broker) => broker.id, "number"),
+      column("Address", (broker) => broker.address ?? "–"),
+      column("State", stateOf),
+      column("", (broker) => broker.is_controller && "controller", "", "The active controller"),
+      column("Leads", (broker) => figure(broker.leads), "number", "Partitions that it leads"),
+      column("Replicas", (broker) => figure(broker.replicas), "number"),
+      column("Size", (broker) => figure(broker.size, size), "number"),
+      column("Disk", disks),
+      column("Rack", (broker) => broker.rack ?? "–"),
+      { ...column("", (broker) => controlsOf(broker.id).element, "wide"), isFixed: true },
+    ],
+  });
+
+  const healOutcome = outcome();
+  const heal = button("Heal the network", "Heal the network", "heal", healOutcome, "All links are open.");
+  const network = h("p", { class: "bar", hidden: true }, heal, healOutcome.element);
+  const now = h("span");
+  const clockOutcome = outcome();
+  const steps = Object.entries(CLOCK_STEPS).map(([text, step]) =>
+    button(text, `Advance the clock by ${text}`, { advance: step }, clockOutcome, `Advanced by ${text}.`),
+  );
+  const clock = h("p", { class: "bar clock", hidden: true }, "Clock", now, "Advance by", steps, clockOutcome.element);
+  const problems = h("div");
+  place.replaceChildren(list.element, network, clock, problems);
+
+  /** Shows every broker that the cluster knows, or that this process controls. */
   function show() {
-    const states = new Map(controlled?.brokers.map((broker) => [broker.id, broker]));
-    const missing = { disks: [], address: null, size: null, leads: null, replicas: null };
-    const rows = new Map([...states.keys()].map((id) => [id, { ...missing, id }]));
-    for (const broker of brokers) rows.set(broker.id, broker);
-    list.show([...rows.values()].map((broker) => ({ ...broker, control: states.get(broker.id) })));
-    showCluster();
+    const hosted = new Map(controlled?.brokers.map((broker) => [broker.id, broker]));
+    const rows = new Map([...hosted.keys()].map((id) => [id, { id, state: "unknown", disks: [] }]));
+    for (const broker of brokers) rows.set(broker.id, isStale ? { ...broker, state: "unknown" } : broker);
+    list.show([...rows.values()].map((broker) => ({ ...broker, control: hosted.get(broker.id) })));
+    if (!controlled?.can_change) return;
+
+    controlled.brokers.forEach(showControls);
+    network.hidden = controlled.brokers.length < 2;
+    enable(heal, controlled.has_cut_links);
+    clock.hidden = controlled.clock === null;
+    fill(now, controlled.clock !== null && time(controlled.clock));
   }
 
-  async function load() {
-    try {
-      // Load the controls first, so that they work even if no broker responds.
-      controlled = await api("control", {}, { signal }).catch(() => null);
-      show();
-      brokers = await api("brokers", {}, { signal });
-      show();
-      const cluster = await api("cluster", {}, { signal });
-      const line = ({ cause, is_severe: severe, text }) =>
-        h("p", null, h("span", { class: severe ? "state bad" : "state warn" }, cause), " ", text);
-      fill(problems, ...cluster.problems.map(line));
-      report(state, null);
-    } catch (error) {
-      report(state, error);
-    }
+  function showCluster([rows, cluster]) {
+    brokers = rows;
+    isStale = false;
+    show();
+    const problem = ({ cause, is_severe: isSevere, text }) =>
+      h("p", null, h("span", { class: isSevere ? "state bad" : "state warn" }, cause), " ", text);
+    const controller = cluster.controller === null ? "unknown" : `node ${number(cluster.controller)}`;
+    const isListed = rows.some((broker) => broker.is_controller);
+    fill(problems, !isListed && h("p", null, `Active controller: ${controller}`), cluster.problems.map(problem));
   }
-  every(3000, signal, load);
+
+  // The controls load separately, so that they work even if no broker responds.
+  const reloads = [
+    watch({
+      signal,
+      dims: [],
+      load: (signal) => api("control", {}, { signal }),
+      show(answer) {
+        controlled = answer;
+        show();
+      },
+    }),
+    watch({
+      signal,
+      dims: [list.element, problems],
+      load: (signal) => Promise.all([api("brokers", {}, { signal }), api("cluster", {}, { signal })]),
+      show: showCluster,
+      onStale() {
+        isStale = true;
+        show();
+      },
+    }),
+  ];
 }

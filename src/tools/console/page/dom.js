@@ -1,4 +1,4 @@
-// Helpers for creating elements, formatting numbers and times, and calling the API.
+// Helpers for creating elements, and for formatting numbers, times and addresses.
 //
 // All strings are inserted as text nodes, so user-supplied names, keys and values are never parsed as HTML.
 
@@ -23,11 +23,44 @@ export function svg(tag, attributes, ...children) {
   return element;
 }
 
+/** Calls `update`. If that takes the focus out of `place`, focuses the equivalent control, or else the nearest one. */
+export function keepFocus(place, update) {
+  const focused = document.activeElement;
+  const hadFocus = place.contains(focused);
+  update();
+  if (!hadFocus || place.contains(document.activeElement)) return;
+
+  const label = (element) => element.getAttribute("aria-label") ?? element.textContent;
+  const controls = [...place.querySelectorAll("a[href], button, input, select")];
+  const twin = place.contains(focused) ? focused : controls.find((control) => label(control) === label(focused));
+  (twin ?? controls[0] ?? document.getElementById("view")).focus({ preventScroll: true });
+}
+
 /** Replaces the children of `place`. If the content is unchanged, the old nodes are kept, so that no click is lost. */
 export function fill(place, ...children) {
-  const fresh = [...h("div", null, children).childNodes];
-  const isSame = (node, index) => node.isEqualNode(place.childNodes[index]);
-  if (fresh.length !== place.childNodes.length || !fresh.every(isSame)) place.replaceChildren(...fresh);
+  keepFocus(place, () => {
+    const fresh = [...h("div", null, children).childNodes];
+    const isSame = (node, index) => node.isEqualNode(place.childNodes[index]);
+    if (fresh.length !== place.childNodes.length || !fresh.every(isSame)) place.replaceChildren(...fresh);
+  });
+}
+
+/** Shows the facts below a heading, omitting empty ones. */
+export function fillFacts(place, facts) {
+  fill(place, facts.filter(Boolean).map((fact) => h("span", null, fact)));
+}
+
+/** Renders warnings that something is missing from a result. */
+export function notices(texts) {
+  return texts.map((text) => h("p", { class: "notice" }, text));
+}
+
+/** Renders a measured figure, which may be unknown or only a lower bound. `noun` names an unknown figure. */
+export function figure(value, format = number, { isPartial = false, noun = "" } = {}) {
+  if (value === null || value === undefined || (isPartial && value === 0)) {
+    return h("span", { class: "warn" }, `${noun} unknown`.trim());
+  }
+  return isPartial ? h("span", { class: "warn", title: "Some partitions are unknown" }, `at least ${format(value)}`) : format(value);
 }
 
 const THIN_SPACE = "\u202f";
@@ -42,6 +75,12 @@ export function number(value) {
 /** Returns a number with its noun: `1 topic`, `2 topics`. */
 export function counted(count, one, more = `${one}s`) {
   return `${number(count)} ${count === 1 ? one : more}`;
+}
+
+/** Returns the first few of `items` with their noun: `partitions 1, 2`. */
+export function listed(noun, items) {
+  const more = items.length > 5 ? ` and ${number(items.length - 5)} more` : "";
+  return `${noun}${items.length === 1 ? "" : "s"} ${items.slice(0, 5).join(", ")}${more}`;
 }
 
 /** Formats a number with two or three significant digits, or as an integer if it is at least 100. */
@@ -102,45 +141,10 @@ export function named(kind, name, rest = "") {
   return `${kind}/${encodeURIComponent(name)}${rest}`;
 }
 
-/** Sends an API request and returns the parsed response. Throws an error with the server's message on failure. */
-export async function api(path, parameters, options = {}) {
-  let response;
-  try {
-    response = await fetch(address(`api/${path}`, parameters), options);
-  } catch (error) {
-    if (error.name === "AbortError") throw error;
-    throw new Error("The console's server does not answer: has it ended?");
-  }
-  const answer = await response.json().catch(() => null);
-  if (!response.ok) throw new Error(answer?.error ?? `The server answered with status ${response.status}.`);
-  return answer;
-}
-
-/** Sends a POST request to the API. */
-export function change(path, body) {
-  return api(path, {}, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
-}
-
-/** Sleeps for `millis`, or until `signal` aborts. */
-function pause(millis, signal) {
-  return new Promise((done) => {
-    const timer = setTimeout(done, millis);
-    signal.addEventListener("abort", () => (clearTimeout(timer), done()), { once: true });
-  });
-}
-
-/**
- * Calls `work` immediately, again after `first` milliseconds, and then every `millis`, until `signal` aborts. Polling
- * pauses while the page is hidden.
- */
-export async function every(millis, signal, work, first = millis) {
-  for (let rest = first; !signal.aborted; rest = millis) {
-    await work();
-    await pause(rest, signal);
-    while (document.hidden && !signal.aborted) {
-      await new Promise((done) => document.addEventListener("visibilitychange", done, { once: true }));
-    }
-  }
+/** Navigates to `hash`. If that is the current address, shows its view again. */
+export function navigate(hash) {
+  if (hash === location.hash) dispatchEvent(new Event("hashchange"));
+  else location.assign(hash);
 }
 
 /** Shows `error` in `place`, or clears `place` if `error` is null. */

@@ -1,6 +1,7 @@
 // The Find view: searches all topics for a string, and shows which groups have consumed each hit.
 
-import { address, api, counted, h, named, number, report, time } from "./dom.js";
+import { address, counted, fill, h, keepFocus, named, navigate, notices, number, report, time } from "./dom.js";
+import { api } from "./load.js";
 import { table } from "./table.js";
 
 /** The maximum number of hits to show. The oldest hits are kept. */
@@ -24,10 +25,7 @@ function form({ text, period = "" }) {
   const label = "Text in key, value or headers";
   const submit = (event) => {
     event.preventDefault();
-    const next = address("#/find", Object.fromEntries(new FormData(event.target)));
-    // Repeating a search leaves the URL unchanged, so trigger the route by hand.
-    if (next === location.hash) dispatchEvent(new Event("hashchange"));
-    else location.assign(next);
+    navigate(address("#/find", Object.fromEntries(new FormData(event.target))));
   };
   const options = Object.entries(PERIODS).map(([value, name]) => h("option", { value, selected: value === period }, name));
   return h(
@@ -40,14 +38,18 @@ function form({ text, period = "" }) {
 }
 
 export function showFind(place, { parameters, signal }) {
-  const status = h("p", { class: "status", role: "status" });
+  let isStopped = false;
+  const status = h("span", { role: "status" });
+  const stop = h("button", { type: "button", onclick: () => (isStopped = true) }, "Stop");
+  const bar = h("p", { class: "status" }, status);
+  const skipped = h("div");
   const state = h("div");
   const list = table({
     label: "Hits",
     id: (hit) => `${hit.topic}:${hit.partition}:${hit.offset}`,
     columns: [
       { head: "Time", kind: "time", cell: (hit) => time(hit.timestamp) },
-      { head: "Topic", cell: (hit) => hit.topic },
+      { head: "Topic", kind: "name", cell: (hit) => h("span", null, hit.topic) },
       { head: "Partition", kind: "number", cell: (hit) => number(hit.partition) },
       { head: "Offset", kind: "number", cell: offset },
       { head: "Key", kind: "key", cell: (hit) => content(hit.key) },
@@ -57,16 +59,16 @@ export function showFind(place, { parameters, signal }) {
       { head: "Waiting for", cell: (hit) => groups(hit.waiting_for), title: "The other groups that read this topic" },
     ],
   });
-  place.replaceChildren(h("h1", null, "Find a record"), form(parameters), status, state, h("div", { class: "scroll" }, list.element));
+  place.replaceChildren(h("h1", null, "Find a record"), form(parameters), bar, skipped, state, list.element);
 
   async function find() {
     const since = parameters.period ? Date.now() - 1000 * parameters.period : null;
     const notes = new Set();
-    let [hits, next, hasMore, isStopped] = [[], null, false, false];
-    const stop = h("button", { type: "button", onclick: () => (isStopped = true) }, "Stop");
-    status.replaceChildren("Searching ", stop);
+    let [hits, next, hasMore] = [[], null, false];
+    status.textContent = "Searching";
+    bar.append(stop);
     do {
-      const found = await api("find", { text: parameters.text, since, next }, { signal });
+      const found = await api("find", { text: parameters.text, since, next }, { signal, timeout: 30_000 });
       hits = [...hits, ...found.hits].sort((a, b) => a.timestamp - b.timestamp);
       hasMore ||= found.has_more || hits.length > MOST;
       hits = hits.slice(0, MOST);
@@ -76,9 +78,16 @@ export function showFind(place, { parameters, signal }) {
       list.show(hits);
       const count = hasMore ? `The oldest ${number(MOST)} matches` : counted(hits.length, "match", "matches");
       const topics = `${next ? `${number(found.searched_topics)} of ` : ""}${counted(found.topics, "topic")}`;
-      status.replaceChildren([`${count} in ${topics}`, ...notes].join(" · "), " ", next && !isStopped ? stop : "");
+      status.textContent = `${count} in ${topics}`;
+      fill(skipped, notices([...notes]));
     } while (next && !isStopped);
   }
 
-  if (parameters.text) find().catch((error) => report(state, error));
+  if (!parameters.text) return;
+  find()
+    .catch((error) => {
+      status.append(" (incomplete)");
+      report(state, error);
+    })
+    .finally(() => keepFocus(bar, () => stop.remove()));
 }

@@ -1,13 +1,13 @@
 // Jobs: the list with its dataflow graph, and one job with its error and query.
 
-import { address, api, duration, every, fill, h, named, number, report, size } from "./dom.js";
 import { SEVERITY, dataflow, isTopic } from "./dataflow.js";
-import { ROWS, pager, table } from "./table.js";
-import { searchField } from "./topics.js";
+import { duration, figure, fill, fillFacts, h, listed, named, number, size } from "./dom.js";
+import { pagedList } from "./list.js";
+import { api, watch } from "./load.js";
+import { column, table } from "./table.js";
 
-const column = (head, cell, kind, title) => ({ head, cell, kind, title });
-const stateOf = (job) => h("span", { class: `state ${SEVERITY[job.state]}` }, job.state);
-const lagOf = (job) => (job.kind === "capture" ? size(job.lag) : number(job.lag));
+const stateOf = (job) => h("span", { class: `state ${SEVERITY[job.state]}` }, job.state, job.stalled && ", stalled");
+const lagOf = (job) => figure(job.lag, job.kind === "capture" ? size : number);
 
 function lastSuccess({ success_age_ms: age }) {
   if (age === null) return "–";
@@ -19,10 +19,7 @@ function message({ error, state, waits_for: reason }) {
   return state === "waiting" && reason ? h("span", { class: "quiet" }, `Waiting for ${reason}`) : null;
 }
 
-export function showJobs(place, { parameters, signal }) {
-  let current = parameters;
-  const state = h("div");
-  const pages = h("div");
+export function showJobs(place, view) {
   const heading = h("h2", { hidden: true }, "Dataflow");
   const graph = h("div", { class: "dataflow" });
   const list = table({
@@ -37,42 +34,23 @@ export function showJobs(place, { parameters, signal }) {
       column("Error", message, "data"),
     ],
   });
-  const search = searchField("Search jobs", "jobs", () => current);
-  place.replaceChildren(
-    h("form", { class: "bar", onsubmit: (event) => event.preventDefault() }, search),
-    state,
-    h("div", { class: "scroll" }, list.element),
-    pages,
-    heading,
-    graph,
-  );
-  async function load() {
-    const wanted = current;
-    try {
-      const { total, rows, unreadable } = await api("jobs", { ...wanted, rows: ROWS }, { signal });
-      if (wanted !== current) return;
-      list.show(rows);
-      const none = current.search
-        ? "No job matches this search."
-        : "No jobs yet. Pipelines, views, exports, captures and sinks appear here after their first run.";
-      fill(
-        state,
-        unreadable.length > 0 && h("p", { class: "warn" }, `Could not read ${unreadable.join(", ")}.`),
-        rows.length === 0 && h("p", { class: "empty" }, none),
-      );
-      fill(pages, pager(total, Number(wanted.page ?? 0), (page) => address("#/jobs", { ...current, page })));
-      heading.hidden = rows.length === 0;
-      fill(graph, rows.length > 0 && dataflow(rows));
-    } catch (error) {
-      report(state, error);
-    }
+  function show({ total, rows, unreadable }) {
+    heading.hidden = rows.length === 0;
+    fill(graph, rows.length > 0 && dataflow(rows));
+    const notes = unreadable.length ? [`Jobs may be missing, because ${listed("topic", unreadable)} could not be read.`] : [];
+    return { total, rows, notes };
   }
-  every(3000, signal, load);
-  return (next) => {
-    current = next;
-    load();
-    return true;
-  };
+  const none = "No jobs yet. Pipelines, views, exports, captures and sinks appear here after their first run.";
+  const { element, update } = pagedList(view, {
+    list,
+    search: "Search jobs",
+    dims: [graph],
+    load: (parameters, signal) => api("jobs", parameters, { signal }),
+    show,
+    empty: ({ search }) => (search ? "No job matches this search." : none),
+  });
+  place.replaceChildren(element, heading, graph);
+  return update;
 }
 
 function properties(job) {
@@ -91,22 +69,21 @@ function properties(job) {
 
 export function showJob(place, { name, signal }) {
   const facts = h("p", { class: "facts" });
-  const state = h("div");
   const texts = h("div");
   const details = h("div");
   const section = (title, text, kind = "") =>
     text ? [h("h2", null, title), h("pre", { class: `wrapped ${kind}` }, text)] : null;
-  place.replaceChildren(h("h1", null, name), facts, state, texts, details);
-  every(3000, signal, async () => {
-    try {
-      const job = await api("job", { name }, { signal });
-      const parts = [job.kind, `lag ${lagOf(job)}`, `last success ${lastSuccess(job)}`];
-      fill(facts, stateOf(job), parts.map((part) => h("span", null, part)));
-      fill(texts, section("Error", job.error, "bad"), section("Waiting for", job.waits_for), section("Query", job.query));
-      fill(details, h("h2", null, "Details"), properties(job));
-      report(state, null);
-    } catch (error) {
-      report(state, error);
-    }
-  });
+  place.replaceChildren(h("h1", null, name), facts, texts, details);
+  function show(job) {
+    fillFacts(facts, [stateOf(job), job.kind, ["lag ", lagOf(job)], `last success ${lastSuccess(job)}`]);
+    fill(
+      texts,
+      section("Error", job.error, "bad"),
+      section("Traceback", job.traceback),
+      section("Waiting for", job.waits_for),
+      section("Query", job.query),
+    );
+    fill(details, h("h2", null, "Details"), properties(job));
+  }
+  watch({ signal, dims: [facts, texts, details], load: (signal) => api("job", { name }, { signal }), show });
 }

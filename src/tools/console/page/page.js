@@ -2,16 +2,19 @@
 //
 // Each view has its own URL (`#/topics/flights?key=UA`), so that links and the Back button work.
 
-import { api, counted, every, fill, h, report } from "./dom.js";
+import { cancelStrayClick } from "./action.js";
+import { counted, fill, h, keepFocus, listed } from "./dom.js";
+import { api, setMetadataAge, watch } from "./load.js";
 import { moveByArrows } from "./table.js";
 import { showBrokers } from "./brokers.js";
 import { showClient, showClients } from "./clients.js";
+import { showConfigs } from "./configs.js";
 import { showFind } from "./find.js";
 import { showGroup, showGroups } from "./groups.js";
 import { showJob, showJobs } from "./jobs.js";
 import { showRecords } from "./records.js";
 import { showSubject, showSubjects } from "./subjects.js";
-import { showConfigs, showPartitions, showTopics } from "./topics.js";
+import { showPartitions, showTopics } from "./topics.js";
 
 /** The route table: URL path segments and their view. `:` matches any name. */
 const VIEWS = [
@@ -51,6 +54,7 @@ function route() {
   const parameters = Object.fromEntries(new URLSearchParams(query));
   if (current.path === path && current.update?.(parameters)) return;
   const isNew = current.path !== path;
+  const isFirst = current.path === null;
   current.ending.abort();
   const view = { path, parameters, name: parts[1], ending: new AbortController() };
   current = view;
@@ -59,29 +63,39 @@ function route() {
     else link.removeAttribute("aria-current");
   }
   document.title = `${parts[1] ?? parts[0][0].toUpperCase() + parts[0].slice(1)} · Strandline`;
-  view.update = found[1](place, { name: view.name, parameters, signal: view.ending.signal });
-  if (isNew) scrollTo(0, 0);
+  keepFocus(place, () => {
+    view.update = found[1](place, { path, name: view.name, parameters, signal: view.ending.signal });
+  });
+  if (!isNew || isFirst) return;
+  scrollTo(0, 0);
+  place.focus({ preventScroll: true });
 }
 
-/** Summarizes the cluster's health in one line. The brokers view shows the nodes' problems in full. */
+/** Summarizes the cluster's health, with a link to each problem. The brokers view shows the nodes' problems in full. */
 function health(cluster) {
-  const { brokers, topics, partitions, leaderless, out_of_sync: late, examples, problems, outdated_seconds: age } = cluster;
-  const counts = [counted(brokers.length, "broker"), counted(topics, "topic"), counted(partitions, "partition")];
-  const wrong = [
-    leaderless && `${counted(leaderless, "partition")} without a leader`,
-    late && `${counted(late, "partition")} with replicas that are not in sync`,
-    ...problems.map(({ node, cause }) => `node ${node}: ${cause}`),
-    age !== null && `all of this page is ${age} s old`,
+  const { brokers, brokers_down: down, topics, partitions, leaderless, out_of_sync: late, examples, problems } = cluster;
+  const link = (kind, href, text, title) => h("a", { class: `state ${kind}`, href, title }, text);
+  const unhealthy = (kind, count, text) =>
+    count > 0 && link(kind, "#/topics?unhealthy=true", `${counted(count, "partition")} ${text}`, `Such as ${examples.join(", ")}`);
+  const jobs = (kind, names, text) =>
+    names.length > 0 &&
+    link(kind, "#/jobs", `${counted(names.length, "job")} ${text}: ${names.slice(0, 3).join(", ")}${names.length > 3 ? ", …" : ""}`);
+
+  const warnings = [
+    down.length > 0 && link("bad", "#/brokers", `${listed("broker", down)} down`),
+    unhealthy("bad", leaderless, "without a leader"),
+    unhealthy("warn", late, "with replicas that are not in sync"),
+    ...problems
+      .filter(({ cause }) => cause !== "no-answer")
+      .map(({ node, cause, is_severe: isSevere, text }) => link(isSevere ? "bad" : "warn", "#/brokers", `node ${node}: ${cause}`, text)),
+    cluster.outdated_seconds !== null && link("warn", "#/brokers", "outdated metadata"),
+    jobs("bad", cluster.jobs_down, "failed or lost"),
+    jobs("warn", cluster.jobs_stalled, "stalled or retrying"),
+    cluster.has_unknown_jobs && link("warn", "#/jobs", "job status unknown"),
   ].filter(Boolean);
-  const such = examples.length ? [`Such as ${examples.join(", ")}`] : [];
-  const title = [...such, ...problems.map(({ text }) => text)].join("\n") || null;
-  const state = leaderless || problems.some((problem) => problem.is_severe) ? "bad" : wrong.length ? "warn" : "good";
-  const summary = wrong.length ? wrong.join(", ") : "Healthy";
-  const down = cluster.jobs_down;
-  const jobs = `${counted(down.length, "job")} failed or lost: ${down.slice(0, 3).join(", ")}${down.length > 3 ? ", …" : ""}`;
+  const counts = [counted(brokers.length, "broker"), counted(topics, "topic"), counted(partitions, "partition")];
   return [
-    (wrong.length > 0 || down.length === 0) && h("span", { class: `state ${state}`, title }, summary),
-    down.length > 0 && h("a", { class: "state bad", href: "#/jobs" }, jobs),
+    warnings.length ? warnings : h("span", { class: "state good" }, "Healthy"),
     h("span", { class: "counts" }, counts.join(", ")),
   ];
 }
@@ -89,15 +103,21 @@ function health(cluster) {
 function watchHealth() {
   const line = document.getElementById("health");
   const name = document.getElementById("cluster");
-  return every(5000, new AbortController().signal, async () => {
-    try {
-      const cluster = await api("cluster");
+  watch({
+    signal: new AbortController().signal,
+    every: 5000,
+    dims: [],
+    load: (signal) => api("cluster", {}, { signal }),
+    show(cluster) {
       fill(line, health(cluster));
+      setMetadataAge(cluster.outdated_seconds === null ? null : cluster.outdated_seconds * 1000);
       name.textContent = cluster.address;
       name.title = `Cluster ${cluster.id ?? "without an id"} at ${cluster.address}`;
-    } catch (error) {
-      report(line, error);
-    }
+    },
+    onStale() {
+      fill(line, h("span", { class: "state bad" }, "Health unknown"));
+      setMetadataAge(null);
+    },
   });
 }
 
@@ -126,6 +146,12 @@ function offerThemes() {
 }
 
 addEventListener("hashchange", route);
+addEventListener("click", cancelStrayClick, { capture: true });
+document.querySelector(".skip").addEventListener("click", (event) => {
+  // The URL's fragment is the route, so the link must not change it.
+  event.preventDefault();
+  place.focus();
+});
 addEventListener("keydown", (event) => {
   moveByArrows(event);
   const isTyping = event.target.matches?.("input, select, textarea");

@@ -1,12 +1,19 @@
 // The record detail pane: key, headers and value, shown as a JSON tree, text or a hex dump.
 
-import { address, api, counted, h, named, number, report, size, time } from "./dom.js";
+import { address, counted, h, keepFocus, named, notices, number, report, size, time } from "./dom.js";
+import { api, request } from "./load.js";
 
 /** How many children of a JSON value to show at a time. `BYTE_ROWS` is the same limit for hex dump rows. */
 const CHILDREN = 200;
 const BYTE_ROWS = 64;
 /** JSON values smaller than this many bytes start fully expanded. */
 const SMALL = 4000;
+
+/** Why a `read_committed` consumer does not receive a record. */
+const HIDDEN = {
+  aborted: "This record's transaction was aborted.",
+  pending: "This record is in, or after, a transaction that is still open.",
+};
 
 /** A JSON number kept as its source text, because JavaScript would round large numbers. */
 class Digits {
@@ -45,10 +52,12 @@ function tree(name, value, open) {
   let shown = 0;
   const more = () => {
     const next = names.slice(shown, (shown += CHILDREN));
-    children.querySelector(":scope > button")?.remove();
-    children.append(...next.map((name) => tree(name, value[name], open - 1)));
     const left = names.length - shown;
-    if (left > 0) children.append(h("button", { type: "button", onclick: more }, `Show more of ${number(left)}`));
+    keepFocus(children, () => {
+      children.querySelector(":scope > button")?.remove();
+      children.append(...next.map((name) => tree(name, value[name], open - 1)));
+      if (left > 0) children.append(h("button", { type: "button", onclick: more }, `Show more of ${number(left)}`));
+    });
   };
   const opened = () => shown || more();
   const isOpen = open > 0;
@@ -69,9 +78,11 @@ function dump(bytes) {
   const more = () => {
     const rows = [];
     for (const end = at + BYTE_ROWS * 16; at < Math.min(end, bytes.length); at += 16) rows.push(row(at));
-    place.querySelector("button")?.remove();
-    place.append(rows.join(""));
-    if (at < bytes.length) place.append(h("button", { type: "button", onclick: more }, "Show more"));
+    keepFocus(place, () => {
+      place.querySelector("button")?.remove();
+      place.append(rows.join(""));
+      if (at < bytes.length) place.append(h("button", { type: "button", onclick: more }, "Show more"));
+    });
   };
   more();
   return place;
@@ -81,10 +92,9 @@ function dump(bytes) {
 export const isBinary = (text) => /[\0-\x08\x0e-\x1f]/.test(text);
 
 /** Fetches the raw bytes of a key or value that was decoded to JSON, and renders them as a hex dump. */
-function loaded(file) {
+function loaded({ path, parameters }) {
   const place = h("div");
-  fetch(file)
-    .then((answer) => answer.arrayBuffer())
+  request(path, parameters, { read: (response) => response.arrayBuffer() })
     .then((bytes) => place.replaceChildren(dump(new Uint8Array(bytes))))
     .catch((error) => report(place, error));
   return place;
@@ -117,7 +127,7 @@ function content(name, data, file, schema) {
   };
   choose(data.text !== undefined && isBinary(data.text) ? "Bytes" : Object.keys(forms)[0]);
   const cut = data.is_cut && h("p", { class: "status" }, `The first ${size(1 << 20)} of ${size(data.size)}.`);
-  const save = h("a", { href: file, download: "" }, "Save");
+  const save = h("a", { href: address(`api/${file.path}`, file.parameters), download: "" }, "Save");
   return h("section", null, h("div", { class: "forms" }, head, h("span", { class: "count" }, size(data.size)), buttons, save), cut, place);
 }
 
@@ -132,26 +142,27 @@ function headersOf(headers) {
 export async function showRecord(pane, { topic, place, close, signal }) {
   const [partition, offset] = place.split(":");
   const path = named("topics", topic, "/record");
-  const file = (part) => address(`api/${path}`, { partition, offset, part });
+  const file = (part) => ({ path, parameters: { partition, offset, part } });
   const head = h(
     "div",
     { class: "title" },
     h("h2", null, `Partition ${partition}, offset ${number(offset)}`),
     h("a", { href: close, class: "close", "aria-label": "Close the record" }, "Close"),
   );
-  pane.dataset.place = place;
+  keepFocus(pane, () => pane.replaceChildren(head));
   try {
     const record = await api(path, { partition, offset }, { signal });
     // The user may have selected another record while this one was loading.
-    if (pane.dataset.place !== place || pane.hidden) return;
+    if (!head.isConnected) return;
     const key = record.key !== null && content("Key", record.key, file("key"), record.key_schema);
     const problem = record.problem && h("p", { class: "status" }, `Shown without its schema. ${record.problem}`);
     const value = content("Value", record.value, file("value"), record.schema);
     const when = h("p", { class: "facts" }, time(record.timestamp));
-    pane.replaceChildren(head, when, ...[key, headersOf(record.headers), value, problem].filter(Boolean));
+    const hidden = notices([HIDDEN[record.transaction]].filter(Boolean));
+    pane.append(when, ...hidden, ...[key, headersOf(record.headers), value, problem].filter(Boolean));
   } catch (error) {
     const wrong = h("div");
     report(wrong, error);
-    pane.replaceChildren(head, wrong);
+    if (head.isConnected) pane.append(wrong);
   }
 }

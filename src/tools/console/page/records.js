@@ -1,12 +1,12 @@
 // A topic's records view: browse from the newest record, an offset or a time, with filters and live tailing.
 
-import { address, api, counted, every, h, named, number, report, time } from "./dom.js";
+import { outcome } from "./action.js";
+import { address, fill, h, keepFocus, named, navigate, notices, number, report, time } from "./dom.js";
+import { download, rangesOf } from "./export.js";
 import { isBinary, showRecord } from "./record.js";
-import { ROWS, table } from "./table.js";
+import { Page, Tail, placeOf } from "./search.js";
+import { column, table } from "./table.js";
 import { heading } from "./topics.js";
-
-/** The maximum number of records that the live view keeps. */
-const MOST_LIVE = 500;
 
 const STARTS = {
   "": "Newest first",
@@ -21,12 +21,10 @@ function preview(data) {
   if (data.text === undefined || isBinary(data.text)) {
     const first = data.text === undefined ? atob(data.base64) : String.fromCharCode(...new TextEncoder().encode(data.text));
     const bytes = Array.from(first.slice(0, 24), (byte) => byte.charCodeAt(0).toString(16).padStart(2, "0"));
-    return h("span", { class: "bytes", title: `${data.size} bytes that are not text` }, bytes.join(" "));
+    return h("span", { class: "bytes", title: `${data.size} bytes that are not text` }, bytes.join(" "), first.length > 24 && " …");
   }
   return data.text === "" ? h("span", { class: "null" }, "empty") : data.text;
 }
-
-const place_of = (record) => `${record.partition}:${record.offset}`;
 
 /** Formats a timestamp as the value of a `datetime-local` input. */
 function localTime(millis) {
@@ -34,197 +32,246 @@ function localTime(millis) {
   return new Date(moment - moment.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
 }
 
-/** Renders the search form with its start position and filters. `apply` receives the submitted parameters. */
-function form(parameters, apply, extra) {
-  const text = (name, label, type = "text", more = {}) =>
-    h("input", { name, type, placeholder: label, "aria-label": label, value: parameters[name], spellcheck: "false", ...more });
-  const options = Object.entries(STARTS).map(([value, label]) =>
-    h("option", { value, selected: (parameters.start ?? "") === value }, label),
-  );
-  const at = h("span");
-  const start = h("select", { name: "start", "aria-label": "Start", onchange: () => offer(true) }, options);
-  const offer = (isNew) => {
-    const value = isNew ? undefined : parameters.at;
-    const fields = {
-      offset: () => text("at", "Offset", "number", { min: 0, required: true, value }),
-      time: () =>
-        text("at", "Time", "datetime-local", { step: 1, required: true, value: value && localTime(value) }),
-    };
-    at.replaceChildren(fields[start.value]?.() ?? "");
-    if (isNew) at.querySelector("input")?.focus();
+/** Returns the parameters that the form edits, in a fixed order. */
+const searchOf = ({ start, at, partition, key, text }) => ({ start, at, partition, key, text });
+const isSame = (one, other) => address("", one) === address("", other);
+
+/** Creates the search form. `read` returns what it contains now, and `show` fills it in. */
+function searchForm(onsubmit, ...extra) {
+  const input = (label, type = "text", more = {}) =>
+    h("input", { type, placeholder: label, "aria-label": label, spellcheck: "false", ...more });
+  const options = Object.entries(STARTS).map(([value, label]) => h("option", { value }, label));
+  const start = h("select", { "aria-label": "Start", onchange: offerPosition }, options);
+  const positions = {
+    offset: input("Offset", "number", { min: 0, required: true, class: "short" }),
+    time: input("Time", "datetime-local", { step: 1, required: true }),
   };
-  offer(false);
-  const submit = (event) => {
-    event.preventDefault();
-    const given = Object.fromEntries(new FormData(event.target));
-    if (given.start === "time") given.at = new Date(given.at).getTime();
-    apply(given);
+  const filters = {
+    partition: input("Partition", "number", { min: 0, class: "short" }),
+    key: input("Key"),
+    text: input("Text in key, value or headers", "search"),
   };
-  return h(
-    "form",
-    { class: "bar", role: "search", onsubmit: submit },
-    start,
-    at,
-    text("partition", "Partition", "number", { min: 0, class: "short" }),
-    text("key", "Key"),
-    text("text", "Text in key, value or headers", "search"),
-    h("button", null, "Search"),
-    extra,
-  );
+  const fields = [start, Object.values(positions), Object.values(filters), h("button", null, "Search")];
+  const element = h("form", { class: "bar", role: "search", onsubmit }, fields, extra);
+
+  function offerPosition() {
+    for (const [name, field] of Object.entries(positions)) field.hidden = field.disabled = name !== start.value;
+  }
+  function read() {
+    const position = positions[start.value]?.value;
+    const at = start.value === "time" ? new Date(position).getTime() : position;
+    return { start: start.value, at, partition: filters.partition.value, key: filters.key.value, text: filters.text.value };
+  }
+  function show(search) {
+    start.value = search.start in STARTS ? search.start : "";
+    positions.offset.value = search.start === "offset" ? (search.at ?? "") : "";
+    positions.time.value = search.start === "time" && Number(search.at) >= 0 ? localTime(search.at) : "";
+    for (const [name, field] of Object.entries(filters)) field.value = search[name] ?? "";
+    offerPosition();
+  }
+  return { element, read, show };
+}
+
+/** Explains an empty list. */
+function emptiness(results) {
+  if (results instanceof Tail) return "Waiting for records.";
+  if (!results.isDone) return null;
+  if (results.found.left || results.warnings.length) return "Nothing was found in the records that were read.";
+  return results.isFiltered ? "No record matches." : "There are no records here. New ones appear with Live switched on.";
 }
 
 export function showRecords(place, { name, parameters, signal }) {
   const path = named("#/topics", name);
-  const { record: chosen, live, ...search } = parameters;
-  const go = (changes) => location.assign(address(path, { ...search, next: "", live: "", ...changes }));
-  const status = h("p", { class: "status", role: "status" });
-  const state = h("div");
-  const pages = h("nav", { class: "pager", "aria-label": "Pages" });
-  const pane = h("aside", { "aria-label": "Record", hidden: true });
   let current = parameters;
-  let records = [];
+  /** The `Page` or `Tail` in the list, and what ends its reading. */
+  let results = null;
+  let reading = new AbortController();
+  /** Whether the next change of the URL comes from Search, which reads again even if the search is unchanged. */
+  let isSubmitted = false;
+  signal.addEventListener("abort", () => reading.abort());
 
+  const link = (record) => h("a", { href: address(path, { ...current, record: placeOf(record) }) }, number(record.offset));
   const list = table({
     label: "Records",
-    id: place_of,
-    attributes: (record) => ({ "aria-current": place_of(record) === current.record ? "true" : null }),
+    id: placeOf,
+    attributes: (record) => ({ "aria-current": placeOf(record) === current.record ? "true" : null }),
     columns: [
-      { head: "Time", kind: "time", cell: (record) => time(record.timestamp) },
-      { head: "Partition", kind: "number", cell: (record) => number(record.partition) },
-      {
-        head: "Offset",
-        kind: "number",
-        cell: (record) =>
-          h("a", { href: address(path, { ...parameters, record: place_of(record) }) }, number(record.offset)),
-      },
-      { head: "Key", kind: "key", cell: (record) => preview(record.key) },
-      { head: "Value", kind: "data", cell: (record) => preview(record.value) },
+      column("Time", (record) => time(record.timestamp), "time"),
+      column("Partition", (record) => number(record.partition), "number"),
+      column("Offset", link, "number"),
+      column("Key", (record) => preview(record.key), "key"),
+      column("Value", (record) => preview(record.value), "data"),
     ],
   });
+  const pane = h("aside", { "aria-label": "Record", tabindex: -1, hidden: true });
   list.element.dataset.follow = "true";
   list.element.addEventListener("click", (event) => {
-    // A click selects the row, unless the user is selecting text.
+    // A click selects the row, unless the user is selecting text. Enter also moves the focus to the record.
     if (!event.target.closest("a") && getSelection().isCollapsed) event.target.closest("tbody tr")?.querySelector("a").click();
+    if (event.isTrusted && event.detail === 0) {
+      pane.hidden = false;
+      pane.focus({ preventScroll: true });
+    }
   });
-  const exported = (format) => address(`api/${named("topics", name, "/export")}`, { ...search, next: "", format, decoded: "true" });
-  const follow = h("input", {
-    type: "checkbox",
-    checked: Boolean(live),
-    onchange: (event) => go({ live: event.target.checked ? "true" : "", start: "", at: "" }),
-  });
-  const save = h(
-    "span",
-    { class: "export", title: "All records of this search that exist now, the oldest first" },
-    "Export ",
-    h("a", { href: exported("csv"), download: "" }, "CSV"),
-    " ",
-    h("a", { href: exported("jsonl"), download: "" }, "JSON lines"),
-  );
-  place.replaceChildren(
-    ...heading(name, "Records", signal),
-    form(search, (given) => go({ everywhere: "", ...given }), [h("label", null, follow, "Live"), save]),
-    h("div", { class: "split" }, h("div", { class: "list" }, status, state, h("div", { class: "scroll" }, list.element), pages), pane),
-  );
 
-  /** Explains why only one partition was read, and links to a search of all partitions. */
-  function onlyOne(partition) {
-    if (partition === null) return null;
-    const everywhere = address(path, { ...search, next: "", everywhere: "true" });
-    const reason = `Only partition ${partition} was read: Kafka’s producers send this key there. `;
-    return h("span", null, reason, h("a", { href: everywhere }, "Search all partitions"));
+  const mode = h("span");
+  const summary = h("span", { role: "status" });
+  const stop = h("button", { type: "button", onclick: () => (results.isStopped = true) }, "Stop");
+  const status = h("p", { class: "status" }, mode, summary);
+  const state = h("div");
+  const failure = h("div");
+  const pages = h("nav", { class: "pager", "aria-label": "Pages" });
+
+  const live = h("input", { type: "checkbox", onchange: toggleLive });
+  const exportLabel = h("span", null, "Export");
+  const exportOutcome = outcome();
+  const exportLinks = Object.entries({ csv: "CSV", jsonl: "JSON lines" }).map(([format, text]) =>
+    h("a", { "data-action": format, download: "", onclick: (event) => save(event, format) }, text),
+  );
+  const form = searchForm(
+    submit,
+    h("label", null, live, "Live"),
+    h("span", { class: "export" }, exportLabel, exportLinks, exportOutcome.element),
+  );
+  form.element.addEventListener("input", showExport);
+  const split = h("div", { class: "split" }, h("div", { class: "list" }, status, failure, state, list.element, pages), pane);
+  split.addEventListener("keydown", (event) => event.key === "Escape" && pane.querySelector(".close")?.click());
+  place.replaceChildren(...heading(name, "Records", signal), form.element, split);
+
+  function submit(event) {
+    event.preventDefault();
+    const search = form.read();
+    isSubmitted = true;
+    navigate(address(path, { ...search, live: live.checked && !search.start ? "true" : "" }));
   }
 
-  function show(found, searched, isDone, stop) {
-    list.show(records);
-    const isSearch = search.key || search.text;
-    const parts = [];
-    if (isSearch || !isDone) {
-      const more = isDone && !found.left ? "" : `, ${number(found.left)} left`;
-      parts.push(`${counted(records.length, "match", "matches")} in ${counted(searched, "record")}${more}`);
-    } else if (!live && records.length) {
-      parts.push(`${counted(records.length, "record")}${found.left ? `, ${number(found.left)} more` : ""}`);
-    }
-    if (found.partitions < found.all_partitions && !search.partition && found.key_partition === null) {
-      parts.push(`${number(found.partitions)} of ${counted(found.all_partitions, "partition")} read`);
-    }
-    if (found.unavailable.length) parts.push(`no leader answers for ${found.unavailable.slice(0, 5).join(", ")}`);
-    const only = onlyOne(found.key_partition);
-    status.replaceChildren(parts.join(" · "), parts.length && only ? " · " : " ", only ?? "", isDone ? "" : stop);
-    const empty = isSearch ? "No record matches." : "There are no records here. New ones appear with Live switched on.";
-    state.replaceChildren(...(isDone && !records.length && !live ? [h("p", { class: "empty" }, empty)] : []));
+  function toggleLive() {
+    if (live.checked) navigate(address(path, { ...form.read(), start: "", at: "", live: "true" }));
+    else navigate(address(path, { ...current, live: "paused" }));
   }
 
-  async function find() {
-    const stopping = new AbortController();
-    const stop = h("button", { type: "button", onclick: () => stopping.abort() }, "Stop");
-    const isRising = Boolean(search.start);
-    let [next, searched] = [search.next, 0];
+  /** Returns whether an export contains the listed records of a tail, rather than all matches of the form's search. */
+  const exportsList = () => results instanceof Tail && isSame(form.read(), searchOf(current));
+
+  function exportParameters(format) {
+    const listed = exportsList() ? { ranges: rangesOf(results.records), topic_id: results.topicId } : {};
+    return { ...form.read(), ...listed, format, decoded: "true" };
+  }
+
+  function showExport() {
+    exportLabel.textContent = exportsList() ? `Export these ${number(results.records.length)}` : "Export";
+    for (const link of exportLinks) link.href = address(`api/${named("topics", name, "/export")}`, exportParameters(link.dataset.action));
+  }
+
+  function save(event, format) {
+    event.preventDefault();
+    if (!form.element.reportValidity()) return;
+    const isEmpty = exportsList() && !results.records.length;
+    const parameters = exportParameters(format);
+    exportOutcome.run((showProgress) => (isEmpty ? "The list is empty." : download(name, parameters, showProgress)));
+    if (!isSame(form.read(), searchOf(current))) form.element.requestSubmit();
+  }
+
+  function showMode(kind, text) {
+    fill(mode, text && h("span", { class: `state ${kind}` }, text));
+  }
+
+  function showResults() {
+    const empty = results.records.length ? null : emptiness(results);
+    list.show(results.records);
+    list.element.classList.remove("loading");
+    fill(summary, results.summary);
+    fill(state, notices(results.warnings), empty && h("p", { class: "empty" }, empty));
+    showExport();
+  }
+
+  function showPage(search) {
+    showResults();
+    if (!results.isDone) return stop.isConnected || status.append(stop);
+    const [before, after] = search.start ? ["Older records", "Newer records"] : ["Newer records", "Older records"];
+    const link = (text, cursor) => h("a", { href: address(path, { ...search, ...cursor }) }, text);
+    fill(
+      pages,
+      current.next && link("First page", {}),
+      results.before && link(before, { next: results.before, back: "true" }),
+      results.after && link(after, { next: results.after }),
+    );
+  }
+
+  async function browse(search, signal) {
+    results = new Page(search);
     try {
-      for (;;) {
-        const rows = ROWS - records.length;
-        const found = await api(named("topics", name, "/records"), { ...search, next, rows }, { signal });
-        records = records.concat(found.records);
-        searched += found.searched;
-        next = found.next;
-        // An oldest-first search always returns a cursor, so stop at the current end. Live mode is what waits for new
-        // records.
-        const isAtEnd = !next || (isRising && !found.left && !next.includes(";"));
-        const isDone = isAtEnd || records.length >= ROWS || stopping.signal.aborted;
-        show(found, searched, isDone, stop);
-        if (!isDone) continue;
-        const links = [
-          search.next && h("a", { href: address(path, { ...search, next: "" }) }, "First page"),
-          !isAtEnd && h("a", { href: address(path, { ...search, next }) }, isRising ? "Newer records" : "Older records"),
-        ];
-        return pages.replaceChildren(...links.filter(Boolean));
-      }
+      await results.fill(name, { ...search, next: current.next, back: current.back }, signal, () => showPage(search));
     } catch (error) {
-      report(state, error);
+      if (signal.aborted) return;
+      list.show(results.records);
+      list.element.classList.remove("loading");
+      fill(summary, results.found && `${results.summary} (incomplete)`);
+      fill(pages);
+      report(failure, error);
     }
+    keepFocus(status, () => stop.remove());
   }
 
-  /** Polls for new records, and adds them to the top of the list. */
-  async function tail() {
-    let next = null;
-    await every(1000, signal, async () => {
-      try {
-        const isFirst = next === null;
-        const found = await api(named("topics", name, "/records"), { ...search, start: "end", next, rows: 500 }, { signal });
-        next = found.next;
-        if (isFirst) {
-          const newest = await api(named("topics", name, "/records"), { ...search, rows: ROWS }, { signal });
-          records = newest.records;
-        }
-        const known = new Set(records.map(place_of));
-        const fresh = found.records.filter((record) => !known.has(place_of(record)));
-        // If the tail has fallen behind, skip ahead to the newest records.
-        if (found.left && !search.key && !search.text) next = null;
-        records = [...fresh.reverse(), ...records].slice(0, MOST_LIVE);
-        show(found, 0, true);
-        status.prepend(h("span", { class: "state good" }, "Live"), " ");
-        if (!records.length) state.replaceChildren(h("p", { class: "empty" }, "Waiting for records."));
-      } catch (error) {
-        report(state, error);
-      }
-    }, 0);
+  function follow(search, signal) {
+    const show = () => {
+      showResults();
+      const isComplete = !results.found.unavailable.length && !results.behindCount && !results.notes.size;
+      showMode(isComplete ? "good" : "warn", "Live");
+    };
+    fill(pages);
+    results.follow(name, search, { signal, dims: [summary, state, list.element], show, onStale: () => showMode("bad", "Interrupted") });
   }
 
-  function choose(record) {
-    pane.hidden = !record;
-    const close = address(path, { ...current, record: "" });
-    if (record) showRecord(pane, { topic: name, place: record, close, signal });
-    else pane.replaceChildren();
+  /** Shows what the URL asks for. `isSameTail` keeps the records of a tail that is being paused or resumed. */
+  function start(isSameTail) {
+    const search = searchOf(current);
+    reading.abort();
+    reading = new AbortController();
+    live.checked = current.live === "true";
+    if (isSameTail) return live.checked ? follow(search, reading.signal) : showMode("quiet", "Paused");
+
+    form.show(search);
+    showMode();
+    fill(summary, "Reading…");
+    fill(state);
+    report(failure, null);
+    stop.remove();
+    list.element.classList.add("loading");
+    if (live.checked) {
+      results = new Tail(search);
+      follow(search, reading.signal);
+    } else {
+      browse(search, reading.signal);
+    }
+    showExport();
   }
 
-  (live ? tail : find)();
-  choose(chosen);
+  function showChosen() {
+    if (current.record) {
+      pane.hidden = false;
+      return showRecord(pane, { topic: name, place: current.record, close: address(path, { ...current, record: "" }), signal });
+    }
+    if (pane.contains(document.activeElement)) (list.element.querySelector("[aria-current] a") ?? place).focus();
+    pane.hidden = true;
+    pane.replaceChildren();
+  }
+
+  start(false);
+  showChosen();
   return (next) => {
-    // If only the selected record changed, keep the list.
-    const rest = ({ record, ...others }) => JSON.stringify(others);
-    if (rest(next) !== rest(current)) return false;
+    const previous = current;
     current = next;
-    list.show(records);
-    choose(next.record);
+    showChosen();
+    const isSameSearch = isSame(searchOf(next), searchOf(previous));
+    const isSamePage = isSameSearch && next.next === previous.next && next.back === previous.back;
+    if (isSamePage && next.live === previous.live && next.record !== previous.record && !isSubmitted) {
+      list.show(results.records);
+    } else {
+      if (!isSamePage && split.getBoundingClientRect().top < 0) split.scrollIntoView();
+      start(isSameSearch && results instanceof Tail && Boolean(next.live) && next.live !== previous.live);
+    }
+    isSubmitted = false;
     return true;
   };
 }

@@ -1,42 +1,45 @@
-// Tables that update in place, and pagination links.
+// Tables that update in place.
 
-import { h, number } from "./dom.js";
+import { h, keepFocus } from "./dom.js";
 
-/** The number of rows in a page. */
-export const ROWS = 50;
+/** Describes a column. `cell` renders a row's cell, `kind` is the cells' CSS class, and `title` explains the heading. */
+export const column = (head, cell, kind, title) => ({ head, cell, kind, title });
 
 /**
- * Creates a table. Each column has a `head`, a `cell` function that renders a row, and optionally a `kind` (the CSS
- * class of its cells) and a `title`. `id` returns a row's unique key.
+ * Creates a table, which scrolls sideways if the window is too narrow. `id` returns a row's unique key. The cells of a
+ * column with `isFixed` are rendered only once, so that they keep their state.
  */
 export function table({ label, columns, id, attributes = () => ({}) }) {
   const head = ({ head, kind, title }) => h("th", { scope: "col", class: kind, title }, head);
   const body = h("tbody");
-  const element = h("table", { "aria-label": label, hidden: true }, h("thead", null, h("tr", null, columns.map(head))), body);
+  const content = h("table", { "aria-label": label }, h("thead", null, h("tr", null, columns.map(head))), body);
+  const element = h("div", { class: "scroll", hidden: true }, content);
   let shown = new Map();
 
-  /** Shows these rows. Unchanged cells keep their DOM nodes, which preserves focus and text selection. */
-  function show(rows) {
-    const next = new Map();
-    for (const row of rows) {
-      const cells = columns.map(({ cell, kind }) => h("td", { class: kind }, cell(row) ?? ""));
-      const fresh = h("tr", attributes(row), cells);
-      const known = shown.get(id(row));
-      if (known) {
-        cells.forEach((cell, index) => {
-          if (!cell.isEqualNode(known.cells[index])) known.cells[index].replaceWith(cell);
-        });
-        for (const name of ["aria-current", "class"]) {
-          const value = fresh.getAttribute(name);
-          if (value === null) known.removeAttribute(name);
-          else known.setAttribute(name, value);
-        }
-      }
-      next.set(id(row), known ?? fresh);
+  /** Creates or updates a row. Unchanged cells keep their DOM nodes, which preserves focus and text selection. */
+  function render(row) {
+    const line = shown.get(id(row)) ?? h("tr");
+    columns.forEach(({ cell, kind, isFixed }, index) => {
+      const known = line.cells[index];
+      if (known && isFixed) return;
+      const fresh = h("td", { class: kind }, cell(row));
+      if (!known) line.append(fresh);
+      else if (!fresh.isEqualNode(known)) keepFocus(line, () => known.replaceWith(fresh));
+    });
+    for (const [name, value] of Object.entries(attributes(row))) {
+      if (value === null) line.removeAttribute(name);
+      else line.setAttribute(name, value);
     }
-    for (const [key, row] of shown) if (!next.has(key)) row.remove();
-    [...next.values()].forEach((row, index) => {
-      if (body.children[index] !== row) body.insertBefore(row, body.children[index] ?? null);
+    return line;
+  }
+
+  function show(rows) {
+    const next = new Map(rows.map((row) => [id(row), render(row)]));
+    keepFocus(body, () => {
+      for (const [key, line] of shown) if (!next.has(key)) line.remove();
+      [...next.values()].forEach((line, index) => {
+        if (body.children[index] !== line) body.insertBefore(line, body.children[index] ?? null);
+      });
     });
     shown = next;
     element.hidden = !rows.length;
@@ -53,24 +56,5 @@ export function moveByArrows(event) {
   if (!link) return;
   event.preventDefault();
   link.focus();
-  if (row.closest("table").dataset.follow) link.click();
-}
-
-/** Renders the visible row range, with links to the other pages. */
-export function pager(total, page, href) {
-  if (total <= ROWS) return null;
-  const last = Math.ceil(total / ROWS) - 1;
-  const link = (text, target, name) =>
-    target >= 0 && target <= last && target !== page
-      ? h("a", { href: href(target), "aria-label": name }, text)
-      : h("span", { "aria-hidden": "true" }, text);
-  return h(
-    "nav",
-    { class: "pager", "aria-label": "Pages" },
-    link("First", 0, "First page"),
-    link("Previous", page - 1, "Previous page"),
-    h("span", null, `${number(page * ROWS + 1)} to ${number(Math.min(total, (page + 1) * ROWS))} of ${number(total)}`),
-    link("Next", page + 1, "Next page"),
-    link("Last", last, "Last page"),
-  );
+  if (row.closest("[data-follow]")) link.click();
 }

@@ -1,61 +1,69 @@
-//! The pagination cursor of a record search: `partition:offset,...;rest`, where `rest` is the first partition not yet
-//! read.
+//! The pagination cursor of a record search: `TOPIC_ID~OFFSET.OFFSET...`, with one offset per partition.
+//!
+//! A cursor is a cut through the topic. Reading oldest first continues at these offsets, and reading newest first
+//! continues just before them, so the same cursor pages in both directions.
 
 use std::fmt;
 use std::str::FromStr;
 
 use strandline_common::ids::Offset;
 
-use super::reader::{Order, Reader};
-
 /// The position at which a search resumes.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cursor {
-    /// The position in each partition: the next offset to read, or one past it when reading newest first.
-    pub(super) positions: Vec<(i32, Offset)>,
-    /// The first partition of the next group, to be read after those in `positions`.
-    pub(super) next_group_start: Option<i32>,
+    /// Tells a recreated topic from the one that the positions refer to.
+    pub(super) topic_id: String,
+    /// The position in each partition, by index. `None` if the partition has not been read.
+    pub(super) positions: Vec<Option<Offset>>,
 }
 
 impl Cursor {
-    /// Returns the cursor for resuming `reader`, or `None` if the search is complete.
-    pub(super) fn after(reader: &Reader, rest: Option<i32>) -> Option<Cursor> {
-        if reader.remaining_offsets() > 0 || (rest.is_none() && reader.order() == Order::Ascending) {
-            return Some(Cursor { positions: reader.positions(), next_group_start: rest });
+    /// Returns the position in a partition. A partition that was added after the cut lies entirely after it.
+    pub(super) fn position(&self, partition: i32) -> Option<Offset> {
+        self.positions.get(partition as usize).copied().unwrap_or(Some(0))
+    }
+
+    /// Returns this cursor with some partitions moved to new positions.
+    pub(super) fn moved(&self, positions: impl IntoIterator<Item = (i32, Offset)>) -> Cursor {
+        let mut moved = self.clone();
+        for (partition, offset) in positions {
+            moved.positions[partition as usize] = Some(offset);
         }
-        rest.map(|_| Cursor { positions: Vec::new(), next_group_start: rest })
+        moved
     }
 }
 
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, (partition, offset)) in self.positions.iter().enumerate() {
-            let comma = if index > 0 { "," } else { "" };
-            write!(f, "{comma}{partition}:{offset}")?;
+        write!(f, "{}~", self.topic_id)?;
+        for (index, position) in self.positions.iter().enumerate() {
+            if index > 0 {
+                f.write_str(".")?;
+            }
+            if let Some(offset) = position {
+                write!(f, "{offset}")?;
+            }
         }
-        self.next_group_start.map_or(Ok(()), |rest| write!(f, ";{rest}"))
+        Ok(())
     }
 }
 
 impl FromStr for Cursor {
     type Err = String;
 
-    /// Parses comma-separated `partition:offset` pairs, optionally followed by `;` and the first partition of the next
-    /// group.
     fn from_str(text: &str) -> Result<Cursor, String> {
-        let read = || {
-            let (positions, next_group_start) = match text.split_once(';') {
-                Some((positions, next_group_start)) => (positions, Some(next_group_start.parse().ok()?)),
-                None => (text, None),
-            };
-            let position = |text: &str| {
-                let (partition, offset) = text.split_once(':')?;
-                Some((partition.parse().ok()?, offset.parse().ok()?))
-            };
-            let positions = positions.split(',').filter(|text| !text.is_empty()).map(position);
-            Some(Cursor { positions: positions.collect::<Option<_>>()?, next_group_start })
-        };
-        read().ok_or_else(|| format!("next is {text:?}: it must be the value of next in an earlier response"))
+        let invalid = || format!("next is {text:?}: it must be the value of next in an earlier response");
+        let (topic_id, offsets) = text.split_once('~').ok_or_else(invalid)?;
+
+        let mut positions = Vec::new();
+        for offset in offsets.split('.') {
+            let position = offset.parse().ok().filter(|offset| *offset >= 0);
+            if position.is_none() && !offset.is_empty() {
+                return Err(invalid());
+            }
+            positions.push(position);
+        }
+        Ok(Cursor { topic_id: topic_id.to_owned(), positions })
     }
 }
 
@@ -65,14 +73,17 @@ mod tests {
 
     #[test]
     fn cursor_round_trips_and_rejects_malformed_text() {
-        for (text, positions, rest) in
-            [("", vec![], None), ("3:120,4:77;64", vec![(3, 120), (4, 77)], Some(64)), (";64", vec![], Some(64))]
-        {
-            let cursor = Cursor { positions, next_group_start: rest };
-            assert_eq!((cursor.to_string().as_str(), text.parse()), (text, Ok(cursor)));
-        }
-        for text in ["3", "3:", "a:1", "1:2;", "1:2;x"] {
+        let cursor = Cursor { topic_id: "a-b".to_owned(), positions: vec![Some(120), None, Some(0)] };
+        assert_eq!(cursor.to_string(), "a-b~120..0");
+        assert_eq!("a-b~120..0".parse(), Ok(cursor));
+        for text in ["", "3", "3:1", "a~x", "a~1.-2"] {
             assert!(text.parse::<Cursor>().unwrap_err().contains("an earlier response"), "{text}");
         }
+    }
+
+    #[test]
+    fn added_partition_is_read_from_its_beginning() {
+        let cursor: Cursor = "id~7.".parse().unwrap();
+        assert_eq!([0, 1, 2].map(|partition| cursor.position(partition)), [Some(7), None, Some(0)]);
     }
 }

@@ -1,14 +1,13 @@
 //! `/api/topics/{name}/export`: downloads all records that match a search, oldest first.
 //!
 //! The file is streamed while the topic is read, so its size is not limited. It contains the records that exist when
-//! the export reaches their partition. CSV has the columns partition, offset, timestamp, key, value and headers. JSON
+//! the export begins. CSV has the columns partition, offset, timestamp, key, value and headers. JSON
 //! Lines has one object per record. Binary data is written as `base64:...` in CSV, and as `{"base64": "..."}` in JSON.
 //!
 //! Spreadsheets evaluate a cell that starts with `=` as a formula. To prevent CSV injection, such cells are prefixed
 //! with an apostrophe.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::{Path, State};
@@ -18,14 +17,13 @@ use futures_util::stream;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use strandline_common::datetime;
-use strandline_network::metadata::CachedTopicMetadata;
+use strandline_common::ids::Offset;
 
-use super::cursor::Cursor;
 use super::filter::Filter;
 use super::plan::Plan;
-use super::reader::Reader;
+use super::reader::{PartitionRange, Reader};
 use super::record::{Data, Record, TruncationLimits, decode};
-use super::{Search, Start};
+use super::{SEARCH_BUDGET, Search, Start};
 use crate::answer::{Params, Problem, content_disposition};
 use crate::{Console, topics};
 
@@ -50,18 +48,19 @@ pub(crate) struct Selection {
     /// Whether to decode keys and values that have a schema into JSON.
     #[serde(default)]
     decoded: bool,
+    /// Export only these offsets: `partition:first:last`, separated by commas.
+    ranges: Option<String>,
+    /// The id of the topic that `ranges` refers to.
+    topic_id: Option<String>,
 }
 
 /// An export in progress.
 struct Export {
     console: Arc<Console>,
-    topic: Arc<CachedTopicMetadata>,
-    search: Search,
+    topic: String,
     format: Format,
     is_decoded: bool,
     reader: Reader,
-    /// The first partition of the next group.
-    next_group_start: Option<i32>,
 }
 
 /// Handles `GET /api/topics/{name}/export`.
@@ -69,77 +68,91 @@ pub(crate) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
     Params(mut search): Params<Search>,
-    Params(Selection { format, decoded: is_decoded }): Params<Selection>,
+    Params(selection): Params<Selection>,
 ) -> Result<Response, Problem> {
     let topic = topics::find(&console, &name).await?;
+    if selection.topic_id.is_some_and(|id| id != topic.id.to_string()) {
+        return Err(Problem::failed(format!("{name} was deleted and recreated, so these records no longer exist")));
+    }
+
     // An export is not paginated, and runs from the oldest record to the newest.
     search.next = None;
+    search.back = false;
     if search.start == Start::Newest {
         search.start = Start::Beginning;
     }
-    // An empty search string matches everything, but makes the plan read all partitions group by group, as for a
-    // filter.
-    search.text.get_or_insert_default();
+    let plan = Plan::new(&console, &topic, &search).await?;
+    let ranges = match (&selection.ranges, plan.unavailable.first()) {
+        (Some(ranges), _) => selected_ranges(ranges, &plan, &name)?,
+        (None, Some(partition)) => return Err(unavailable(&name, *partition)),
+        (None, None) => plan.ranges,
+    };
 
-    let GroupReader { reader, next_group_start } = Export::reader(&console, &topic, &search).await?;
-    let export = Export { console, topic, search, format, is_decoded, reader, next_group_start };
-
+    let format = selection.format;
     let (content_type, extension, headings) = match format {
         Format::Csv => ("text/csv; charset=utf-8", "csv", HEADINGS),
         Format::Jsonl => ("application/x-ndjson", "jsonl", ""),
     };
     let disposition = content_disposition(&format!("{name}.{extension}"));
 
+    let filter = Filter::new(&search, &name, console.catalog())?;
+    let reader = Reader::new(&console, &topic, plan.order, filter, UNTRUNCATED, ranges);
+    let mut export = Export { console, topic: name, format, is_decoded: selection.decoded, reader };
+    // The first chunk is read before the status is sent, because a later failure can only break the connection.
+    let first_lines = export.next().await?.unwrap_or_default();
+
     let lines = stream::try_unfold(export, |mut export| async move {
         let next = export.next().await.map_err(|problem| std::io::Error::other(format!("{problem:?}")))?;
         Ok::<_, std::io::Error>(next.map(|lines| (lines, export)))
     });
-    let headings = stream::iter([Ok(Bytes::from_static(headings.as_bytes()))]);
-    let body = Body::from_stream(futures_util::StreamExt::chain(headings, lines));
+    let beginning = stream::iter([Ok(Bytes::from_static(headings.as_bytes())), Ok(first_lines)]);
+    let body = Body::from_stream(futures_util::StreamExt::chain(beginning, lines));
     Ok(([(CONTENT_TYPE, content_type.to_owned()), (CONTENT_DISPOSITION, disposition)], body).into_response())
 }
 
-/// A reader for one group of partitions.
-struct GroupReader {
-    reader: Reader,
-    /// The first partition of the next group, if there is one.
-    next_group_start: Option<i32>,
+fn unavailable(topic: &str, partition: i32) -> Problem {
+    Problem::failed(format!("the leader of {topic}-{partition} is not responding: the export would be incomplete"))
+}
+
+/// Parses the `ranges` parameter, and checks that its offsets can still be read.
+fn selected_ranges(text: &str, plan: &Plan, topic: &str) -> Result<Vec<PartitionRange>, Problem> {
+    let parse = |range: &str| -> Option<(i32, Offset, Offset)> {
+        let (partition, offsets) = range.split_once(':')?;
+        let (first, last) = offsets.split_once(':')?;
+        Some((partition.parse().ok()?, first.parse().ok()?, last.parse().ok()?))
+    };
+
+    let mut ranges = Vec::new();
+    for range in text.split_terminator(',') {
+        let invalid = || Problem::invalid(format!("ranges contains {range:?}: expected partition:first:last"));
+        let (partition, first, last) = parse(range).filter(|(_, first, last)| first <= last).ok_or_else(invalid)?;
+        let log = plan.ranges.iter().find(|log| log.partition == partition);
+        let log = log.ok_or_else(|| unavailable(topic, partition))?;
+        if !log.offsets.contains(&first) || !log.offsets.contains(&last) {
+            return Err(Problem::failed(format!("{topic}-{partition} no longer contains offsets {first} to {last}")));
+        }
+        ranges.push(PartitionRange { offsets: first..last + 1, ..log.clone() });
+    }
+    ranges.sort_by_key(|range| range.partition);
+    Ok(ranges)
 }
 
 impl Export {
-    async fn reader(console: &Console, topic: &CachedTopicMetadata, search: &Search) -> Result<GroupReader, Problem> {
-        let plan = Plan::new(console, topic, search).await?;
-        if let Some(partition) = plan.unavailable.first() {
-            let message =
-                format!("the leader of {}-{partition} is not responding: the export would be incomplete", topic.name);
-            return Err(Problem::failed(message));
-        }
-
-        let filter = Filter::new(search, &topic.name, console.catalog())?;
-        let reader = Reader::new(console, topic, plan.order, filter, UNTRUNCATED, plan.scans);
-        Ok(GroupReader { reader, next_group_start: plan.next_group_start })
-    }
-
-    /// Returns the next chunk of lines, or `None` at the end.
+    /// Returns the next chunk of lines, which may be empty, or `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Problem> {
-        loop {
-            let mut records = self.reader.read(ROWS, Duration::MAX).await?;
-            if self.is_decoded
-                && let Some(registry) = &self.console.options.registry
-            {
-                decode(&mut records, &self.topic.name, registry, UNTRUNCATED).await;
-            }
-            if !records.is_empty() {
-                return Ok(Some(self.format.lines(&records)));
-            }
-
-            // Partitions are read in groups. This group is exhausted, so continue with the next one, if any.
-            let Some(next_group) = self.next_group_start else { return Ok(None) };
-            self.search.next = Some(Cursor { positions: Vec::new(), next_group_start: Some(next_group) }.to_string());
-            let group = Export::reader(&self.console, &self.topic, &self.search).await?;
-            self.reader = group.reader;
-            self.next_group_start = group.next_group_start;
+        if self.reader.remaining_offsets() == 0 {
+            return Ok(None);
         }
+
+        let undecodable = |error: &str| Problem::failed(format!("the records cannot be decoded: {error}"));
+        let mut records = self.reader.read(ROWS, self.console.now() + SEARCH_BUDGET).await?;
+        if let Some(error) = self.reader.filter().registry_failure() {
+            return Err(undecodable(error));
+        }
+        if self.is_decoded {
+            decode(&self.console, &mut records, &self.topic, UNTRUNCATED).await.map_err(|error| undecodable(&error))?;
+        }
+        Ok(Some(self.format.lines(&records)))
     }
 }
 

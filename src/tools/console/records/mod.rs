@@ -10,7 +10,8 @@
 //! | `record` | a record's JSON representation |
 //! | `one`, `export` | fetching a single record; downloading all matching records |
 //!
-//! Records of open and aborted transactions are omitted, as with `isolation.level=read_committed`.
+//! Records of open and aborted transactions are omitted, as with `isolation.level=read_committed`. A response
+//! reports everything that it skipped.
 
 mod cursor;
 pub(super) mod export;
@@ -28,8 +29,9 @@ use axum::extract::{Path, State};
 use serde::{Deserialize, Serialize};
 
 use super::answer::{Params, Problem};
-use super::{Console, OPTIONAL_TIMEOUT, topics};
+use super::{Console, topics};
 use plan::Plan;
+use reader::{Order, Reader, ScanCounts};
 use record::{Record, TruncationLimits};
 
 /// The default number of records in a response.
@@ -66,15 +68,15 @@ pub(super) struct Search {
     at: Option<i64>,
     /// Read only this partition.
     partition: Option<i32>,
-    /// Return only records with this key. By default, only the partition that the producer's partitioner assigns to the
-    /// key is read.
+    /// Return only records whose key is displayed as this text.
     key: Option<String>,
-    /// Search all partitions for the key, because producers may use different partitioners.
-    everywhere: Option<bool>,
     /// Return only records that contain this string, ignoring case.
     text: Option<String>,
     /// The cursor from the previous response.
     next: Option<String>,
+    /// Whether to read from the cursor in the opposite direction.
+    #[serde(default)]
+    back: bool,
     /// The maximum number of records to return.
     rows: Option<u64>,
 }
@@ -85,53 +87,57 @@ pub(super) struct Found {
     /// The cursor for the next request, or `None` if there is nothing more to read. An oldest-first search always has a
     /// cursor, because new records may arrive.
     next: Option<String>,
-    /// The number of records scanned for this response.
-    searched: u64,
-    /// The number of offsets that remain to be read in these partitions.
+    /// The cursor at which this response begins.
+    previous: String,
+    /// Whether there are offsets on the other side of `previous`.
+    has_previous: bool,
+    topic_id: String,
+    #[serde(flatten)]
+    counts: ScanCounts,
+    /// The number of offsets that remain to be read.
     left: i64,
-    /// The number of partitions read for this response, out of `all_partitions`.
-    partitions: usize,
-    all_partitions: usize,
-    /// The key's partition, if the search was restricted to it.
-    key_partition: Option<i32>,
     /// Partitions whose leaders did not respond.
     unavailable: Vec<i32>,
+    /// Partitions in which an open transaction hides the newest records.
+    open_transactions: Vec<i32>,
+    /// Any other reason that records are missing or undecoded.
+    notes: Vec<String>,
 }
 
-/// Handles `GET /api/topics/{name}/records`.
+/// Handles `/api/topics/{name}/records`. A cursor that is too long for a URL can be sent as the body of a POST request.
 pub(super) async fn get(
     State(console): State<Arc<Console>>,
     Path(name): Path<String>,
-    Params(search): Params<Search>,
+    Params(mut search): Params<Search>,
+    body: String,
 ) -> Result<Json<Found>, Problem> {
+    if !body.is_empty() {
+        search.next = Some(body);
+    }
     let topic = topics::find(&console, &name).await?;
-    let clock = &console.admin().network().connector().clock;
-    let deadline = clock.monotonic() + SEARCH_BUDGET;
-
-    let Plan { scans, order, next_group_start, key_partition, unavailable } =
+    let Plan { ranges, order, origin, has_previous, unavailable, open_transactions, mut notes } =
         Plan::new(&console, &topic, &search).await?;
-    let partitions = scans.len();
     let filter = filter::Filter::new(&search, &name, console.catalog())?;
-    let mut reader = reader::Reader::new(&console, &topic, order, filter, PREVIEW, scans);
+    let mut reader = Reader::new(&console, &topic, order, filter, PREVIEW, ranges);
 
     let rows = search.rows.unwrap_or(ROWS).clamp(1, MAX_ROWS) as usize;
-    let mut records = reader.read(rows, deadline).await?;
-    if let Some(registry) = &console.options.registry {
-        // If the registry does not respond in time, return the records undecoded.
-        tokio::select! {
-            () = record::decode(&mut records, &topic.name, registry, PREVIEW) => {}
-            () = clock.sleep(OPTIONAL_TIMEOUT) => {}
-        }
+    let mut records = reader.read(rows, console.now() + SEARCH_BUDGET).await?;
+    notes.extend(reader.filter().warning());
+    if let Err(error) = record::decode(&console, &mut records, &name, PREVIEW).await {
+        notes.push(format!("Records are shown without their schemas: {error}"));
     }
 
+    let left = reader.remaining_offsets();
     Ok(Json(Found {
         records,
-        next: cursor::Cursor::after(&reader, next_group_start).map(|cursor| cursor.to_string()),
-        searched: reader.searched(),
-        left: reader.remaining_offsets(),
-        partitions,
-        all_partitions: topic.partitions.len(),
-        key_partition,
+        next: (left > 0 || order == Order::Ascending).then(|| origin.moved(reader.positions()).to_string()),
+        previous: origin.to_string(),
+        has_previous,
+        topic_id: origin.topic_id,
+        counts: reader.counts(),
+        left,
         unavailable,
+        open_transactions,
+        notes,
     }))
 }

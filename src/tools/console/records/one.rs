@@ -6,14 +6,15 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
+use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::fetch::FetchBatchesRequest;
 use strandline_record::batches;
 
 use super::record::{Record, TruncationLimits, decode};
 use crate::answer::{Params, Problem, content_disposition};
-use crate::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT, topics};
+use crate::{Console, REQUEST_TIMEOUT, topics};
 
 /// The truncation limits for the JSON response. A larger value can be downloaded as a file.
 const DETAIL_LIMITS: TruncationLimits = TruncationLimits { bytes: 1 << 20, headers: 1_000, is_readable: false };
@@ -33,6 +34,14 @@ pub(crate) struct Selection {
 enum Part {
     Key,
     Value,
+}
+
+#[derive(Debug, Serialize)]
+struct RecordDetail {
+    #[serde(flatten)]
+    record: Record,
+    /// For a transactional record: `committed`, `aborted`, or `pending` if it is not before the first open transaction.
+    transaction: Option<&'static str>,
 }
 
 /// Handles `GET /api/topics/{name}/record`.
@@ -69,14 +78,15 @@ pub(crate) async fn get(
     // Without `part`, return the record as JSON. With it, download the raw key or value.
     let Some(part) = part else {
         let mut shown = [Record::new(partition, &record, DETAIL_LIMITS)];
-        if let Some(registry) = &console.options.registry {
-            tokio::select! {
-                () = decode(&mut shown, &name, registry, DETAIL_LIMITS) => {}
-                () = console.admin().network().connector().clock.sleep(OPTIONAL_TIMEOUT) => {}
-            }
+        let decoded = decode(&console, &mut shown, &name, DETAIL_LIMITS).await;
+        let [mut record] = shown;
+        record.problem = decoded.err().or(record.problem);
+
+        let mut transaction = None;
+        if batch.is_transactional() {
+            transaction = Some(transaction_state(&console, fetch).await?);
         }
-        let [shown] = shown;
-        return Ok(Json(shown).into_response());
+        return Ok(Json(RecordDetail { record, transaction }).into_response());
     };
 
     let (bytes, extension) = match part {
@@ -86,4 +96,15 @@ pub(crate) async fn get(
     let disposition = content_disposition(&format!("{name}-{partition}-{offset}.{extension}"));
     let headers = [(CONTENT_TYPE, "application/octet-stream".to_owned()), (CONTENT_DISPOSITION, disposition)];
     Ok((headers, bytes.unwrap_or_default().to_vec()).into_response())
+}
+
+/// Repeats the fetch of a transactional batch as a `read_committed` consumer, to learn how its transaction ended.
+async fn transaction_state(console: &Console, fetch: FetchBatchesRequest) -> Result<&'static str, Problem> {
+    let fetch = FetchBatchesRequest { read_committed: true, ..fetch };
+    let fetched = console.with_timeout(fetch.fetch(console.admin().network(), REQUEST_TIMEOUT)).await?;
+    let Some(batch) = batches(&fetched.batches).flatten().next() else { return Ok("pending") };
+
+    let is_aborted = AbortedProducers::new(fetched.aborted).is_batch_aborted(&batch);
+    let is_aborted = is_aborted.map_err(|error| Problem::failed(format!("{}: {error}", fetch.partition)))?;
+    Ok(if is_aborted { "aborted" } else { "committed" })
 }

@@ -5,11 +5,12 @@
 //! partition's records stay in offset order. For records that do not match the filter, only the offset and timestamp
 //! are kept, which bounds memory use.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::Serialize;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
@@ -26,9 +27,11 @@ use crate::{Console, REQUEST_TIMEOUT};
 
 /// The total fetch size across all partitions, in bytes. Each partition's share is clamped to `CHUNK`.
 const TOTAL_FETCH_BYTES: usize = 16 << 20;
-const CHUNK: std::ops::RangeInclusive<usize> = 64 << 10..=1 << 20;
-/// The initial number of offsets to load at a time when reading newest first. It grows up to `MAX_STEP`.
-const FIRST_STEP: Offset = 100;
+const CHUNK: std::ops::RangeInclusive<usize> = 4 << 10..=1 << 20;
+/// The initial number of offsets to load across all partitions when reading newest first. Each partition's share is
+/// clamped to `FIRST_STEP`, and grows up to `MAX_STEP`.
+const TOTAL_FIRST_STEP: Offset = 6_400;
+const FIRST_STEP: std::ops::RangeInclusive<Offset> = 4..=100;
 const MAX_STEP: Offset = 20_000;
 /// The maximum decompressed size of a batch, in bytes.
 const MAX_DECOMPRESSED_BYTES: usize = 256 << 20;
@@ -42,15 +45,38 @@ pub(super) enum Order {
     Descending,
 }
 
+/// The offsets to read in one partition.
+#[derive(Debug, Clone)]
+pub(super) struct PartitionRange {
+    pub(super) partition: i32,
+    pub(super) offsets: Range<Offset>,
+    /// The offset that a jump to a time found. From there on, records older than that time are skipped.
+    pub(super) time_jump: Option<Offset>,
+}
+
+/// The number of records that a reader has passed.
+#[derive(Debug, Clone, Copy, Default, Serialize)]
+pub(super) struct ScanCounts {
+    /// Committed records, whether or not they match.
+    searched: u64,
+    /// Matches that were skipped because their transaction was aborted.
+    aborted: u64,
+    /// Matches that were skipped because they are older than the start time.
+    too_old: u64,
+}
+
 /// The read state of one partition.
 #[derive(Debug)]
-pub(super) struct PartitionScan {
+struct PartitionScan {
     partition: i32,
+    time_jump: Option<Offset>,
     /// `start..end` are the offsets that have not been loaded yet.
     start: Offset,
     end: Offset,
     /// The loaded records, in the order in which they will be returned.
     loaded: VecDeque<Item>,
+    /// The queue length at which the partition joins another partition's load, which saves a round trip.
+    refill_length: usize,
     /// The number of offsets to load next when reading newest first.
     backward_step: Offset,
 }
@@ -60,18 +86,39 @@ pub(super) struct PartitionScan {
 struct Item {
     offset: Offset,
     timestamp: Timestamp,
-    /// `None` if the record does not match the filter.
-    record: Option<Record>,
+    verdict: Verdict,
+}
+
+/// Whether a record is listed, and otherwise why not.
+#[derive(Debug)]
+enum Verdict {
+    Match(Box<Record>),
+    Mismatch,
+    Aborted,
+    TooOld,
+}
+
+impl ScanCounts {
+    /// Counts an item, and returns its record if it is listed.
+    fn count(&mut self, item: Item) -> Option<Record> {
+        self.searched += u64::from(!matches!(item.verdict, Verdict::Aborted));
+        match item.verdict {
+            Verdict::Match(record) => return Some(*record),
+            Verdict::Mismatch => {}
+            Verdict::Aborted => self.aborted += 1,
+            Verdict::TooOld => self.too_old += 1,
+        }
+        None
+    }
 }
 
 impl PartitionScan {
-    /// Creates a scan over the offsets `start..end`.
-    pub(super) fn new(partition: i32, start: Offset, end: Offset) -> PartitionScan {
-        PartitionScan { partition, start, end, loaded: VecDeque::new(), backward_step: FIRST_STEP }
-    }
-
     fn needs_loading(&self) -> bool {
         self.loaded.is_empty() && self.start < self.end
+    }
+
+    fn can_refill(&self) -> bool {
+        self.loaded.len() <= self.refill_length && self.start < self.end
     }
 }
 
@@ -81,7 +128,7 @@ pub(super) struct Reader {
     context: FetchContext,
     order: Order,
     scans: Vec<PartitionScan>,
-    searched: u64,
+    counts: ScanCounts,
 }
 
 /// The fetch state shared by all partitions of a reader.
@@ -112,9 +159,21 @@ impl Reader {
         order: Order,
         filter: Filter,
         limits: TruncationLimits,
-        scans: Vec<PartitionScan>,
+        ranges: Vec<PartitionRange>,
     ) -> Reader {
-        let partition_count = scans.len().max(1);
+        let partition_count = ranges.len().max(1);
+        let backward_step =
+            (TOTAL_FIRST_STEP / partition_count as Offset).clamp(*FIRST_STEP.start(), *FIRST_STEP.end());
+        let scans = ranges.into_iter().map(|range| PartitionScan {
+            partition: range.partition,
+            time_jump: range.time_jump,
+            start: range.offsets.start,
+            end: range.offsets.end,
+            loaded: VecDeque::new(),
+            refill_length: 0,
+            backward_step,
+        });
+
         let context = FetchContext {
             network: console.admin().network().clone(),
             topic: topic.name.clone(),
@@ -123,7 +182,7 @@ impl Reader {
             fetch_bytes: (TOTAL_FETCH_BYTES / partition_count).clamp(*CHUNK.start(), *CHUNK.end()),
             estimates: FetchEstimates::default(),
         };
-        Reader { context, order, scans, searched: 0 }
+        Reader { context, order, scans: scans.collect(), counts: ScanCounts::default() }
     }
 
     /// Returns up to `max_records` matching records. Stops early when all partitions are exhausted, or the monotonic
@@ -133,40 +192,63 @@ impl Reader {
     /// Fails if a fetch fails.
     pub(super) async fn read(&mut self, max_records: usize, deadline: Duration) -> Result<Vec<Record>> {
         let mut records = Vec::new();
-        let mut is_past_deadline = false;
-        while records.len() < max_records {
+        loop {
             // The partitions are merged by timestamp, which requires the next record of every unfinished partition.
             if self.scans.iter().any(PartitionScan::needs_loading) {
-                if is_past_deadline {
-                    break;
-                }
-                let empty = self.scans.iter_mut().filter(|scan| scan.needs_loading());
-                self.context.load(empty.collect(), self.order).await?;
-                is_past_deadline = self.context.network.connector().clock.monotonic() >= deadline;
-                continue;
+                let scans = self.scans.iter_mut().filter(|scan| scan.can_refill());
+                self.context.load(scans.collect(), self.order).await?;
             }
 
-            let fronts = self.scans.iter_mut().filter(|scan| !scan.loaded.is_empty());
-            let front_timestamp = |scan: &&mut PartitionScan| scan.loaded.front().map(|item| item.timestamp);
-            let scan = match self.order {
-                Order::Ascending => fronts.min_by_key(front_timestamp),
-                Order::Descending => fronts.max_by_key(front_timestamp),
-            };
-            let Some(item) = scan.and_then(|scan| scan.loaded.pop_front()) else { break };
-            self.searched += 1;
-            records.extend(item.record);
+            self.merge(&mut records, max_records);
+            if records.len() >= max_records || !self.scans.iter().any(PartitionScan::needs_loading) {
+                return Ok(records);
+            }
+            if self.context.network.connector().clock.monotonic() >= deadline {
+                self.skip_mismatches();
+                return Ok(records);
+            }
         }
-        Ok(records)
     }
 
-    /// Returns the order in which records are returned.
-    pub(super) fn order(&self) -> Order {
-        self.order
+    /// Moves loaded matches to `records`, until there are `max_records` or a partition needs loading.
+    fn merge(&mut self, records: &mut Vec<Record>, max_records: usize) {
+        if self.scans.iter().any(PartitionScan::needs_loading) {
+            return;
+        }
+
+        let head = |index: usize, scan: &PartitionScan| Some((scan.loaded.front()?.timestamp, index));
+        let mut heads: BTreeSet<_> =
+            self.scans.iter().enumerate().filter_map(|(index, scan)| head(index, scan)).collect();
+        while records.len() < max_records {
+            let next = if self.order == Order::Ascending { heads.pop_first() } else { heads.pop_last() };
+            let Some((_, index)) = next else { return };
+
+            let scan = &mut self.scans[index];
+            records.extend(scan.loaded.pop_front().and_then(|item| self.counts.count(item)));
+            if scan.needs_loading() {
+                return;
+            }
+            heads.extend(head(index, scan));
+        }
     }
 
-    /// Returns the number of records scanned, including those that did not match.
-    pub(super) fn searched(&self) -> u64 {
-        self.searched
+    /// Advances each partition to its next loaded match, so that the next request does not fetch these records again.
+    fn skip_mismatches(&mut self) {
+        for scan in &mut self.scans {
+            while let Some(item) = scan.loaded.pop_front_if(|item| matches!(item.verdict, Verdict::Mismatch)) {
+                self.counts.count(item);
+            }
+        }
+    }
+
+    /// Returns the reader's filter.
+    pub(super) fn filter(&self) -> &Filter {
+        &self.context.filter
+    }
+
+    /// Returns the number of records passed so far.
+    pub(super) fn counts(&self) -> ScanCounts {
+        self.counts
     }
 
     /// Returns the number of offsets that are still to be read.
@@ -202,8 +284,10 @@ impl FetchContext {
             });
         }
 
-        let chunks = self.fetch(&ranges).await?;
+        let time_jumps: Vec<_> = scans.iter().map(|scan| scan.time_jump).collect();
+        let chunks = self.fetch(&ranges, &time_jumps).await?;
         for ((scan, range), chunk) in scans.into_iter().zip(ranges).zip(chunks) {
+            scan.refill_length = chunk.items.len() / 2;
             if order == Order::Ascending {
                 scan.loaded.extend(chunk.items);
                 scan.start = chunk.next_offset;
@@ -221,7 +305,7 @@ impl FetchContext {
     }
 
     /// Returns the records of each range.
-    async fn fetch(&mut self, ranges: &[FetchRange]) -> Result<Vec<Chunk>> {
+    async fn fetch(&mut self, ranges: &[FetchRange], time_jumps: &[Option<Offset>]) -> Result<Vec<Chunk>> {
         let options =
             FetchOptions { estimates: self.estimates, ..FetchOptions::new(FetchMode::Survey, REQUEST_TIMEOUT) };
         let mut scheduler = FetchScheduler::new(self.network.clone(), ranges.to_vec(), options);
@@ -232,9 +316,10 @@ impl FetchContext {
             let FetchRange { partition, start, end, .. } = ranges[index].clone();
             let filter = self.filter.clone();
             let limits = self.limits;
+            let time_jump = time_jumps[index];
             // The filter may block on the registry, so it must not run on an async worker thread.
             let reading = tokio::task::spawn_blocking(move || {
-                Chunk::from_fetched(fetched?, &partition, start..end, &filter, limits)
+                Chunk::from_fetched(fetched?, &partition, start..end, time_jump, &filter, limits)
             });
             let chunk = reading.await.map_err(|_| ClientError::Closed("console"))??;
 
@@ -253,6 +338,7 @@ impl Chunk {
         fetched: FetchedChunk,
         name: &TopicPartition,
         offsets: Range<Offset>,
+        time_jump: Option<Offset>,
         filter: &Filter,
         limits: TruncationLimits,
     ) -> Result<Chunk> {
@@ -264,7 +350,8 @@ impl Chunk {
             Chunk { items: Vec::new(), next_offset: fetched.next_offset.min(end), bytes: fetched.batches.len() };
         for batch in batches(&fetched.batches) {
             let batch = batch.map_err(batch_error)?;
-            if aborted.is_batch_aborted(&batch).map_err(batch_error)? || batch.is_control() {
+            let is_aborted = aborted.is_batch_aborted(&batch).map_err(batch_error)?;
+            if batch.is_control() {
                 continue;
             }
 
@@ -275,9 +362,17 @@ impl Chunk {
                     continue;
                 }
 
-                // A record that does not match is still listed, without content, so that the cursor advances past it.
-                let shown = filter.matches(&record).then(|| Record::new(name.partition, &record, limits));
-                chunk.items.push(Item { offset: record.offset, timestamp: record.timestamp, record: shown });
+                // A record that is not listed is still queued, without content, so that the cursor advances past it.
+                let verdict = match (filter.matches(&record), is_aborted) {
+                    (false, true) => continue,
+                    (false, false) => Verdict::Mismatch,
+                    (true, true) => Verdict::Aborted,
+                    _ if time_jump.is_some_and(|jump| record.offset >= jump) && filter.is_too_old(&record) => {
+                        Verdict::TooOld
+                    }
+                    _ => Verdict::Match(Box::new(Record::new(name.partition, &record, limits))),
+                };
+                chunk.items.push(Item { offset: record.offset, timestamp: record.timestamp, verdict });
             }
         }
         Ok(chunk)

@@ -7,9 +7,11 @@ use strandline_codecs::json_text;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
 use strandline_registry::ParsedSchema;
-use strandline_registry::client::RegistryClient;
+use strandline_registry::client::{RegistryClient, RegistryError};
 use strandline_registry::framing::{self, KEY_HEADER, VALUE_HEADER};
 use strandline_scan::find::escapes::readable;
+
+use crate::{Console, REQUEST_TIMEOUT};
 
 /// The maximum size of a key or value that is decoded with its schema.
 const MAX_DECODED: usize = 1 << 20;
@@ -132,26 +134,38 @@ struct Decoded {
     schema_name: String,
 }
 
+/// Why data that references a schema was not decoded.
+enum DecodeError {
+    /// The schema does not exist, or does not match the data.
+    Schema(String),
+    /// The registry failed, so no other record can be decoded either.
+    Registry(RegistryError),
+}
+
 impl Encoded {
     /// Decodes the data into JSON. Returns `None` if the data references no schema.
     ///
     /// # Errors
-    /// Returns a message if the schema cannot be fetched or does not match the data.
+    /// Fails if the schema cannot be fetched or does not match the data.
     async fn decode(
         &self,
         registry: &RegistryClient,
         subject: &str,
         limits: TruncationLimits,
-    ) -> Result<Option<Decoded>, String> {
+    ) -> Result<Option<Decoded>, DecodeError> {
         let Ok((key, framed)) = framing::split(&self.bytes, self.header.as_deref()) else { return Ok(None) };
-        let schema = registry.schema_of(&key, subject).await.map_err(|error| format!("{key}: {error}"))?;
+        let schema = match registry.schema_of(&key, subject).await {
+            Ok(schema) => schema,
+            Err(error) if error.is_schema_error() => return Err(DecodeError::Schema(format!("{key}: {error}"))),
+            Err(error) => return Err(DecodeError::Registry(error)),
+        };
 
-        let text =
-            json_text(&schema.parsed, framed).map_err(|reason| format!("{key} does not match the data: {reason}"))?;
+        let mismatch = |reason: String| DecodeError::Schema(format!("{key} does not match the data: {reason}"));
+        let text = json_text(&schema.parsed, framed).map_err(|reason| mismatch(reason.to_string()))?;
         if matches!(*schema.parsed, ParsedSchema::Json(_))
             && let Err(error) = serde_json::from_str::<serde::de::IgnoredAny>(&text)
         {
-            return Err(format!("{key} does not match the data: {error}"));
+            return Err(mismatch(error.to_string()));
         }
 
         let data = Data::new(text.as_bytes(), limits.bytes);
@@ -162,15 +176,41 @@ impl Encoded {
 
 /// Replaces the records' keys and values with decoded JSON where the registry has their schemas. Others keep their raw
 /// bytes.
-pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &RegistryClient, limits: TruncationLimits) {
+///
+/// # Errors
+/// Returns a message if the registry fails or does not respond in time. The remaining records are left undecoded.
+pub(super) async fn decode(
+    console: &Console,
+    records: &mut [Record],
+    topic: &str,
+    limits: TruncationLimits,
+) -> Result<(), String> {
+    let Some(registry) = &console.options.registry else { return Ok(()) };
+    match console.within(REQUEST_TIMEOUT, decode_all(records, topic, registry, limits)).await {
+        Some(result) => result.map_err(|error| error.to_string()),
+        None => Err(format!("the schema registry did not respond within {REQUEST_TIMEOUT:?}")),
+    }
+}
+
+async fn decode_all(
+    records: &mut [Record],
+    topic: &str,
+    registry: &RegistryClient,
+    limits: TruncationLimits,
+) -> Result<(), RegistryError> {
     let key_subject = format!("{topic}-key");
     let value_subject = format!("{topic}-value");
     for record in records {
-        if let Some(encoded) = record.encoded_key.take()
-            && let Ok(Some(Decoded { data, schema_name })) = encoded.decode(registry, &key_subject, limits).await
-        {
-            record.key = Some(data);
-            record.key_schema = Some(schema_name);
+        if let Some(encoded) = record.encoded_key.take() {
+            match encoded.decode(registry, &key_subject, limits).await {
+                Ok(Some(Decoded { data, schema_name })) => {
+                    record.key = Some(data);
+                    record.key_schema = Some(schema_name);
+                }
+                // Keys are often binary numbers that merely resemble a schema ID.
+                Ok(None) | Err(DecodeError::Schema(_)) => {}
+                Err(DecodeError::Registry(error)) => return Err(error),
+            }
         }
 
         let Some(encoded) = record.encoded.take() else { continue };
@@ -180,9 +220,11 @@ pub(super) async fn decode(records: &mut [Record], topic: &str, registry: &Regis
                 record.schema = Some(schema_name);
             }
             Ok(None) => {}
-            Err(problem) => record.problem = Some(problem),
+            Err(DecodeError::Schema(problem)) => record.problem = Some(problem),
+            Err(DecodeError::Registry(error)) => return Err(error),
         }
     }
+    Ok(())
 }
 
 #[cfg(test)]

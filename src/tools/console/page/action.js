@@ -1,0 +1,60 @@
+// How every control acts: once per click, with the outcome shown beside it.
+
+import { fill, h } from "./dom.js";
+import { api } from "./load.js";
+
+/** For this many milliseconds after a click, another control that moves under the resting pointer ignores clicks. */
+const SETTLING_TIME = 1500;
+
+/** Sends a change to the API. */
+export function change(path, body) {
+  const headers = { "Content-Type": "application/json" };
+  return api(path, {}, { method: "POST", headers, body: JSON.stringify(body), timeout: 60_000 });
+}
+
+/**
+ * Creates the place for the outcome of a group of controls. `run` calls `work` unless the group is busy, and shows the
+ * text that it returns or the error that it throws. `work` receives a function that shows its progress.
+ */
+export function outcome() {
+  const element = h("span", { class: "outcome", role: "status" });
+  const show = (kind, text) => fill(element, h("span", { class: kind }, text));
+  let isBusy = false;
+
+  async function run(work) {
+    if (isBusy) return;
+    isBusy = true;
+    show("quiet", "Working…");
+    try {
+      show("good", await work((progress) => show("quiet", progress)));
+    } catch (error) {
+      show("error", error.message);
+      element.scrollIntoView({ block: "nearest", inline: "nearest" });
+    }
+    isBusy = false;
+  }
+  return { element, run };
+}
+
+/** Enables or disables a control. Unlike `disabled`, this keeps its focus. */
+export function enable(control, isEnabled) {
+  control.setAttribute("aria-disabled", String(!isEnabled));
+}
+
+let previous = null;
+
+/** Cancels a click on a `data-action` control that is disabled, or that the user did not aim at. */
+export function cancelStrayClick(event) {
+  const control = event.target.closest?.("[data-action]");
+  if (!control) return;
+
+  const isPointer = event.detail > 0;
+  const hasRested = previous !== null && Math.hypot(event.pageX - previous.x, event.pageY - previous.y) < 4;
+  const hasMovedIn = hasRested && control !== previous.control && event.timeStamp - previous.at < SETTLING_TIME;
+  if (control.getAttribute("aria-disabled") === "true" || event.detail > 1 || (isPointer && hasMovedIn)) {
+    event.preventDefault();
+    event.stopPropagation();
+  } else if (isPointer) {
+    previous = { control, x: event.pageX, y: event.pageY, at: event.timeStamp };
+  }
+}
