@@ -224,9 +224,16 @@ class Group:
     ) -> str:
         """Describe the group in one line. `jobs` holds a share group's message counts, and is otherwise `None`."""
         total_lag = sum(partition_lag.records for partition_lag in lag.values())
+        # A member's position is unknown until it commits.
+        is_partial = any(name not in lag for member in described.members for name in member.assignment)
         members = _counted(len(described.members), "member")
         partitions = _counted(len(lag), "partition")
         message = f"Group '{self._group_id}': {described.state}, {members}, {partitions}, "
+
+        if not lag or (is_partial and not total_lag):
+            return f"{message}lag unknown"
+        if is_partial:
+            message += "at least "
 
         if jobs is None:
             about = "about " if any(isinstance(entry, _EstimatedLag) for entry in lag.values()) else ""
@@ -272,4 +279,4 @@ def _counted(count: int, noun: str) -> str:
 
 
 def _lag_cells(lag: Lag | None) -> tuple[object, object, object]:
-    return ("", "", "") if lag is None else (lag.committed, lag.end, lag.records)
+    return ("", "", "unknown") if lag is None else (lag.committed, lag.end, lag.records)

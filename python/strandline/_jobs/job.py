@@ -90,7 +90,7 @@ class BaseJob(ABC, Generic[StatusT]):
             self._check_continuous_run()
         self._stop_earlier_run()
         runner = self._new_runner(until)
-        runner.creates_topic_on_failure = creates_topic_on_failure
+        runner.creates_topic_on_failure |= creates_topic_on_failure
         status = runner.run()
         upstream.check_inputs(runner.client, runner.job, runner.describe().inputs, must_be_current=False)
         return status

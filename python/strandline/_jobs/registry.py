@@ -27,6 +27,7 @@ class Report(TypedDict, total=False):
     partitions: Mapping[str, Sequence[int]]
     rejected: str | None
     error: str | None
+    traceback: str | None
     stalled: bool
     waits_for: str | None
     host: str | None

@@ -135,18 +135,20 @@ class Run(Generic[StatusT]):
         Returns
         -------
         JobStatus
-            If the run has ended or its inputs are unreachable, `lag` is the last value that the job saw.
+            `lag` is `None` while an input is unreachable. Once the run has ended, it is the last value that the job saw.
         """
         if self._error is not None:
             raise self._error
         return self._measured_status()
 
     def _measured_status(self) -> StatusT:
+        has_positions = bool(self._runner.positions)
         lag = self._runner.measure_lag() if self.running else None
         status = self._runner.status
         if (blockage := self._runner.blockage) is not None and status.waits_for is None:
             status = status._with(waits_for=blockage.reason)
-        return status if lag is None else status._with(lag=lag)
+        was_measured = has_positions and self.running
+        return status._with(lag=lag) if lag is not None or was_measured else status
 
     def catch_up(self, timeout: Duration | None = None) -> StatusT:
         """Block until the output reflects every input record that was acknowledged before this call.

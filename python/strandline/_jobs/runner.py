@@ -25,6 +25,7 @@ from strandline._jobs.publisher import Publisher
 from strandline._jobs.registry import Report, Update
 from strandline._jobs.status import StatusT
 from strandline._jobs.topics import exists
+from strandline._jobs.tracebacks import format_chain
 from strandline._jobs.watchdog import Blockage, Obstacle, Watchdog
 from strandline.scan import Committed, _progress as scan_progress
 
@@ -44,6 +45,8 @@ LAG_TIMEOUT = 3.0
 _INPUT_CHECK = 5.0
 # The maximum length of a published query.
 _QUERY_LIMIT = 8000
+# The maximum length of a published error, and of its traceback.
+_ERROR_LIMIT = 20_000
 # Errors that require a new producer: it was fenced, its transaction timed out, or its transactional ID expired.
 PRODUCER_ERRORS = (
     errors.InvalidTxnStateError,
@@ -90,6 +93,9 @@ class BaseRunner(ABC, Generic[StatusT]):
 
     kind: ClassVar[str]
     publishes_status: ClassVar[bool] = True
+    # Whether to create the state topic just to publish a failure. By default, a one-off run that is rejected leaves
+    # nothing behind.
+    creates_topic_on_failure = False
 
     def __init__(self, name: str, client: Connected, until: str | None, status: StatusT, start: object = None) -> None:
         """Create a run without sending a request. `start` is the job's configured start position."""
@@ -125,11 +131,9 @@ class BaseRunner(ABC, Generic[StatusT]):
         self.group = JobGroup(client, self.job, partial(self.log_once, "group"), is_adopted=is_adopted)
 
         self.wait_warning_delay = QUIET_WAIT
-        # Whether to create the state topic just to publish a failure. A one-off run that is rejected leaves nothing
-        # behind.
-        self.creates_topic_on_failure = False
         self.was_replaced = False
         self.final_state: str | None = None
+        self._traceback: str | None = None
 
         # The IDs of this run and the run whose checkpoint it resumed. `None` until the checkpoint is loaded.
         self._known_run_ids: set[str | None] | None = None
@@ -487,7 +491,8 @@ class BaseRunner(ABC, Generic[StatusT]):
             outputs=[redact(name) for name in description.outputs],
             partitions=description.partitions,
             rejected=description.rejected,
-            error=error and redact(error.removeprefix(f"{self.title} failed: "), description.secrets),
+            error=error and redact(error.removeprefix(f"{self.title} failed: "), description.secrets, _ERROR_LIMIT),
+            traceback=self._traceback and redact(self._traceback, description.secrets, _ERROR_LIMIT),
             stalled=self.is_stalled,
             waits_for=status.waits_for and redact(status.waits_for, description.secrets),
             host=socket.gethostname(),
@@ -538,6 +543,7 @@ class BaseRunner(ABC, Generic[StatusT]):
             has_failed = not isinstance(error, KeyboardInterrupt | SystemExit) and not self.was_replaced
             if has_failed:
                 self.health.note_error(_message(error), monotonic())
+                self._traceback = format_chain(error)
             raise
         finally:
             ended.set()

@@ -14,7 +14,7 @@ class _Counts(NamedTuple):
     read: int = 0
     written: int = 0
     rejected: int = 0
-    lag: int = 0
+    lag: int | None = 0
     closed: int | None = None
 
 
@@ -22,7 +22,8 @@ class JobStatus(_Counts):
     """A job's progress since it started, and its lag.
 
     ``read``, ``written`` and ``rejected`` count rows. ``lag`` is the number of committed input records that the output
-    does not reflect yet. ``waits_for`` describes what the job is waiting for, such as a missing topic.
+    does not reflect yet, or `None` if it cannot be measured. ``waits_for`` describes what the job is waiting for, such
+    as a missing topic.
 
     Examples
     --------
@@ -47,7 +48,8 @@ class JobStatus(_Counts):
 
     def _summary(self) -> str:
         """Format the counters for a run's display."""
-        return f"{self.read:,} read, {self.written:,} written, {self.rejected:,} rejected, lag {self.lag:,}"
+        lag = "unknown" if self.lag is None else f"{self.lag:,}"
+        return f"{self.read:,} read, {self.written:,} written, {self.rejected:,} rejected, lag {lag}"
 
     def __repr__(self) -> str:
         """Show all counts."""

@@ -48,6 +48,8 @@ class ExportRunner(BaseRunner[JobStatus]):
     """Runs an export."""
 
     kind = "export"
+    # A first run can fail for reasons outside its definition, such as an unwritable target.
+    creates_topic_on_failure = True
 
     def __init__(self, spec: ExportSpec, client: Connected, until: str | None) -> None:
         """Create the runner without sending a request."""

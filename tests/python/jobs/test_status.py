@@ -221,7 +221,7 @@ def test_credentials_are_not_published(cluster: sl.Cluster) -> None:
     cluster.view("v", "SELECT count(*) AS n, 'host=db password=hunter2' AS dsn FROM sales").run(until="latest")
     with pytest.raises(RuntimeError):
         cluster.pipeline("p", leak, inputs="sales", output="out").run(until="latest")
-    assert len(listed(cluster)["p"]["error"]) == 500
+    assert listed(cluster)["p"]["error"] == "RuntimeError: cannot reach postgresql://***@db/shop" + "!" * 5000
     assert not cluster.find("hunter2", topics=["v-state", "p-state"])
 
 

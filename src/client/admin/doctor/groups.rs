@@ -246,16 +246,19 @@ fn check_offsets(
 
     // Lag is meaningless if a committed offset is past the end of the log.
     if past_end.is_empty() {
-        check_lag(group, described, &partitions, report);
+        let in_scope = diagnostics.topics.iter().filter(|topic| topic.is_in_scope).flat_map(|topic| topic.partitions());
+        let is_partial = in_scope.count() > partitions.len();
+        check_lag(group, described, &partitions, is_partial, report);
     }
 }
 
 /// Reports the group's unread records: as a problem if it has no members, and as a warning if its lag grows without any
-/// commit.
+/// commit. If `is_partial`, the offsets of some partitions are unknown, so the lag is only a lower bound.
 fn check_lag(
     group: &GroupDiagnostics,
     described: &GroupDescription,
     partitions: &[GroupPartitionProgress],
+    is_partial: bool,
     report: &mut DiagnosticReport,
 ) {
     let id = &group.id;
@@ -267,14 +270,14 @@ fn check_lag(
     }
 
     let total_lag: Offset = lag_by_topic.values().sum();
+    let count = format!("{}{}", if is_partial { "at least " } else { "" }, counted(total_lag as usize, "record"));
     let behind = lag_by_topic.iter().filter(|(_, lag)| **lag > 0).map(|(topic, lag)| format!("{topic}: {lag}"));
     if total_lag > 0 && described.members.is_empty() {
         report.problem(
             DiagnosticCode::GroupWithoutMembers,
             format!(
-                "Group {id} has no members and {} to read ({}): start a consumer with this group.id, or find out why it \
+                "Group {id} has no members and {count} to read ({}): start a consumer with this group.id, or find out why it \
                  stopped.",
-                counted(total_lag as usize, "record"),
                 truncated_list(behind)
             ),
         );
@@ -284,18 +287,16 @@ fn check_lag(
             report.warning(
                 DiagnosticCode::LagGrows,
                 format!(
-                    "Group {id} is {} behind, and committed nothing while {growth} more arrived within a second: if this \
+                    "Group {id} is {count} behind, and committed nothing while {growth} more arrived within a second: if this \
                      continues, its members are stuck, paused or too slow ({}).",
-                    counted(total_lag as usize, "record"),
                     truncated_list(described.members.iter().map(member_label)),
                 ),
             );
         } else {
-            let count = counted(total_lag as usize, "record");
             let text = format!("Group {id} is {count} behind ({}).", truncated_list(behind));
             report.fine(DiagnosticCode::GroupLag, text);
         }
-    } else if !lag_by_topic.is_empty() {
+    } else if !lag_by_topic.is_empty() && !is_partial {
         let text = format!(
             "Group {id} has read every record of {}: it receives nothing until new ones arrive.",
             truncated_list(lag_by_topic.keys())

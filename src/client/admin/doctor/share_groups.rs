@@ -20,10 +20,14 @@ pub(super) fn add_findings(
     let mut topics = Vec::new();
     let mut jobs: Vec<&SharePartitionBacklog> = Vec::new();
     let mut lag: i64 = 0;
+    let mut is_partial = false;
     for topic in diagnostics.topics.iter().filter(|topic| topic.is_in_scope && topic.metadata.is_ok()) {
         let count_before = jobs.len();
         for (name, backlog) in group.first_sample.backlog.iter().filter(|(name, _)| name.topic == topic.name) {
-            lag += backlog.lag.or_else(|| group.unread_counts.get(name).copied()).unwrap_or(0);
+            match backlog.lag.or_else(|| group.unread_counts.get(name).copied()) {
+                Some(count) => lag += count,
+                None => is_partial = true,
+            }
             jobs.push(backlog);
         }
 
@@ -41,7 +45,10 @@ pub(super) fn add_findings(
 
     let topics = truncated_list(topics);
     let pending = counted(usize::try_from(lag).unwrap_or(0), "job");
-    if lag == 0 {
+    let pending = if is_partial { format!("at least {pending}") } else { pending };
+    if lag == 0 && is_partial {
+        report.fine(DiagnosticCode::GroupLag, format!("The backlog of share group {id} in {topics} is unknown."));
+    } else if lag == 0 {
         report.fine(DiagnosticCode::GroupLag, format!("Share group {id} has no jobs left in {topics}."));
     } else if described.members.is_empty() {
         let text = format!(
