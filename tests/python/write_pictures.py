@@ -36,7 +36,7 @@ def take(page: Page, name: str, height: int = 800) -> None:
 
 def points(page: Page) -> int:
     """Return the number of points in the chart."""
-    script = "return document.querySelector('polyline').getAttribute('points').split(' ').length"
+    script = "return [...document.querySelectorAll('polyline')].reduce((sum, line) => sum + line.points.length, 0)"
     count: int = page.browser.execute_script(script)
     return count
 
@@ -55,7 +55,7 @@ def follow(page: Page, cluster: sl.Cluster, rest: Iterator[Flight]) -> None:
             consumer.commit()
             drawn = points(page)
             page.until("a point", lambda drawn=drawn: points(page) > drawn)
-        take(page, "group", 620)
+        take(page, "group", 645)
 
 
 def show_jobs(page: Page, cluster: sl.Cluster) -> None:
@@ -77,7 +77,7 @@ def show_jobs(page: Page, cluster: sl.Cluster) -> None:
             wind.wait()
         page.open("#/jobs")
         page.see("view, failed", "1 job failed")
-        take(page, "jobs", 470)
+        take(page, "jobs", 495)
     for listed in cluster.jobs():
         cluster.delete_job(listed["name"], outputs=True)
 
@@ -104,12 +104,12 @@ def main() -> None:
         page.open("#/topics")
         send(cluster, "delays", rest, 5000)
         page.until("a rate", lambda: any(row[4] not in ("\u2013", "0/s") for row in page.rows("Topics")))
-        take(page, "topics", 250)
+        take(page, "topics", 275)
         show_jobs(page, cluster)
         cluster.brokers[2].kill()
         page.open("#/brokers")
         page.see("stopped", "not in sync")
-        take(page, "brokers", 178)
+        take(page, "brokers", 250)
     browser.quit()
 
 

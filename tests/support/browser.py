@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
@@ -12,6 +12,8 @@ from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 from selenium.webdriver.remote.webelement import WebElement
 
+from .brokers import Missing
+from .compare import absent
 from .polling import settled
 
 
@@ -29,10 +31,24 @@ def start_browser() -> webdriver.Chrome:
     # Pass the driver's path so that Selenium does not try to download a driver.
     started = webdriver.Chrome(options=options, service=webdriver.ChromeService(driver))
     started.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "UTC"})
-    started.execute_cdp_cmd(
-        "Emulation.setDeviceMetricsOverride", {"width": 1280, "height": 800, "deviceScaleFactor": 1, "mobile": False}
-    )
+    resize(started, 1280)
     return started
+
+
+def resize(browser: webdriver.Chrome, width: int) -> None:
+    """Set the width of the browser's viewport."""
+    metrics = {"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", metrics)
+
+
+def running_browser() -> Iterator[webdriver.Chrome]:
+    """Run a browser as a fixture. Its tests are skipped if Chromium is missing, or fail if `CI=true`."""
+    try:
+        browser = start_browser()
+    except FileNotFoundError as missing:
+        absent(Missing(str(missing)))
+    yield browser
+    browser.quit()
 
 
 class Page:
@@ -98,3 +114,12 @@ class Page:
         """
         rows: list[list[str]] = self.until(f"a row of {table}", lambda: self.browser.execute_script(script, table))
         return rows
+
+    def column(self, table: str, index: int) -> list[str]:
+        return [row[index] for row in self.rows(table)]
+
+    def see_column(self, table: str, index: int, expected: list[str]) -> None:
+        self.until(f"the column {expected}", lambda: self.column(table, index) == expected)
+
+    def script(self, code: str, *arguments: object) -> Any:
+        return self.browser.execute_script(code, *arguments)

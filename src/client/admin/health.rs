@@ -132,6 +132,11 @@ impl ClusterHealth {
             Ok(diagnostics) => diagnostics.as_ref().is_some_and(|diagnostics| !diagnostics.is_current),
             Err(error) => matches!(error, ClientError::Timeout { .. }),
         })?;
+        self.new_client(admin)
+    }
+
+    /// Returns a new client bootstrapped from the broker with the freshest metadata, if any broker reported its health.
+    pub fn new_client(&self, admin: &Admin) -> Option<Admin> {
         let ages = self.brokers.iter().filter_map(|broker| Some((broker.diagnostics()?.metadata_age_ms, broker)));
         let (_, current) = ages.min_by_key(|(age, _)| *age)?;
         let config = NetworkConfig { bootstrap: vec![current.address.clone()], ..admin.network.config().clone() };

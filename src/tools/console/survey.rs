@@ -55,7 +55,9 @@ impl Survey {
     pub(super) async fn take(console: &Console) -> Result<Survey, Problem> {
         let admin = console.admin();
         let health = console.with_timeout(admin.health()).await?;
-        let source = health.freshest_client(admin);
+        // The shared client sends one metadata request at a time, and retries to a dead broker would delay this one.
+        let has_dead_broker = health.brokers.iter().any(|broker| broker.response.is_err());
+        let source = if has_dead_broker { health.new_client(admin) } else { health.freshest_client(admin) };
         let source = source.as_ref().unwrap_or(admin);
         let topics = console.with_timeout(source.list_all_topics()).await?;
         let view = source.network().view();

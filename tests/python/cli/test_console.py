@@ -30,9 +30,7 @@ from selenium.webdriver.common.by import By
 
 import strandline as sl
 from support.backups import TIERED, settings, tier
-from support.brokers import Missing
-from support.browser import Page, start_browser
-from support.compare import absent
+from support.browser import Page, running_browser
 from support.waiting import until
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
@@ -43,12 +41,7 @@ MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='ru
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[webdriver.Chrome]:
-    try:
-        browser = start_browser()
-    except FileNotFoundError as missing:
-        absent(Missing(str(missing)))
-    yield browser
-    browser.quit()
+    yield from running_browser()
 
 
 @pytest.fixture(scope="module")
@@ -85,13 +78,11 @@ def test_console_finds_record_by_key(page: Page, million: sl.Topic) -> None:
     page.open()
     page.click(million.name)
     page.write("Key", "N123456")
-    page.see("1 match", "was read: Kafka\u2019s producers send this key there")
+    page.see("1 match in 1\u202f000\u202f000 records")
     [[time, partition, offset, key, value]] = page.rows("Records")
     assert (time, key, value) == ("1970-01-02 10:17:36.000", "N123456", '{"number":123456}')
     page.click(offset)
     page.see(f"Partition {partition}, offset {offset}", "number: 123456")
-    page.click("Search all partitions")
-    page.see("1 match in 1\u202f000\u202f000 records")
 
 
 @pytest.mark.peer

@@ -13,17 +13,17 @@ export function change(path, body) {
 }
 
 /**
- * Creates the place for the outcome of a group of controls. `run` calls `work` unless the group is busy, and shows the
- * text that it returns or the error that it throws. `work` receives a function that shows its progress.
+ * Creates the place for the outcome of a group of controls. `run(name, work)` calls `work` after the group's earlier
+ * actions, unless an action of that name is still pending, and shows the text that it returns or the error that it
+ * throws. `work` receives a function that shows its progress.
  */
 export function outcome() {
   const element = h("span", { class: "outcome", role: "status" });
   const show = (kind, text) => fill(element, h("span", { class: kind }, text));
-  let isBusy = false;
+  const pending = new Set();
+  let queue = Promise.resolve();
 
-  async function run(work) {
-    if (isBusy) return;
-    isBusy = true;
+  async function perform(name, work) {
     show("quiet", "Working…");
     try {
       show("good", await work((progress) => show("quiet", progress)));
@@ -31,7 +31,12 @@ export function outcome() {
       show("error", error.message);
       element.scrollIntoView({ block: "nearest", inline: "nearest" });
     }
-    isBusy = false;
+    pending.delete(name);
+  }
+  function run(name, work) {
+    if (pending.has(name)) return;
+    pending.add(name);
+    queue = queue.then(() => perform(name, work));
   }
   return { element, run };
 }

@@ -46,7 +46,7 @@ export function showBrokers(place, { signal }) {
       reloads.forEach((reload) => reload());
       return done;
     };
-    return h("button", { type: "button", "data-action": true, "aria-label": label, onclick: () => result.run(act) }, text);
+    return h("button", { type: "button", "data-action": true, "aria-label": label, onclick: () => result.run(label, act) }, text);
   }
 
   /** The cell with each broker's controls, by id. */

@@ -27,7 +27,7 @@ function editor(name, save) {
   function onsubmit(event) {
     event.preventDefault();
     const value = field.value;
-    result.run(async () => {
+    result.run(value, async () => {
       await save(value);
       return `Set to ${value || "an empty value"}.`;
     });
@@ -37,7 +37,7 @@ function editor(name, save) {
     await save(null);
     return "Reset to the default.";
   }
-  const reset = h("button", { type: "button", "data-action": true, onclick: () => result.run(restoreDefault) }, "Reset");
+  const reset = h("button", { type: "button", "data-action": true, onclick: () => result.run(null, restoreDefault) }, "Reset");
 
   /** Shows the config's current value, unless the user has edited the field. */
   function show(config) {

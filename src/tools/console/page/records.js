@@ -168,7 +168,8 @@ export function showRecords(place, { name, parameters, signal }) {
     if (!form.element.reportValidity()) return;
     const isEmpty = exportsList() && !results.records.length;
     const parameters = exportParameters(format);
-    exportOutcome.run((showProgress) => (isEmpty ? "The list is empty." : download(name, parameters, showProgress)));
+    const work = (showProgress) => (isEmpty ? "The list is empty." : download(name, parameters, showProgress));
+    exportOutcome.run(address("", parameters), work);
     if (!isSame(form.read(), searchOf(current))) form.element.requestSubmit();
   }
 
@@ -229,9 +230,13 @@ export function showRecords(place, { name, parameters, signal }) {
     reading.abort();
     reading = new AbortController();
     live.checked = current.live === "true";
-    if (isSameTail) return live.checked ? follow(search, reading.signal) : showMode("quiet", "Paused");
-
+    if (isSameTail && !live.checked) {
+      showMode("quiet", "Paused");
+      return fill(state, notices(results.warnings));
+    }
     form.show(search);
+    if (isSameTail) return follow(search, reading.signal);
+
     showMode();
     fill(summary, "Reading…");
     fill(state);
@@ -269,7 +274,8 @@ export function showRecords(place, { name, parameters, signal }) {
       list.show(results.records);
     } else {
       if (!isSamePage && split.getBoundingClientRect().top < 0) split.scrollIntoView();
-      start(isSameSearch && results instanceof Tail && Boolean(next.live) && next.live !== previous.live);
+      const hasTail = results instanceof Tail && results.found !== null;
+      start(isSameSearch && hasTail && Boolean(next.live) && next.live !== previous.live);
     }
     isSubmitted = false;
     return true;
