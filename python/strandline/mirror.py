@@ -119,7 +119,8 @@ class _Runner(BaseRunner[MirrorStatus]):
         return Description(outputs=list(self.status.topics))
 
     def own_gauges(self) -> dict[str, int]:
-        return {"lag": self.status.lag} if self.state == "running" else {}
+        lag = self.status.lag
+        return {"lag": lag} if lag is not None and self.state == "running" else {}
 
     def catch_up(self, pause: Callable[[float], object]) -> None:
         # Concurrent runs are safe, and this one ends at the source's current offsets.

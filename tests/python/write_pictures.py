@@ -47,6 +47,8 @@ def follow(page: Page, cluster: sl.Cluster, rest: Iterator[Flight]) -> None:
     with cluster.consumer("flights", client_id="delays-1", **names) as consumer:
         while not consumer.assignment():
             consumer.poll(max_records=1, timeout=0.1)
+        # The lag is unknown until the group has an offset in every partition.
+        consumer.commit(dict.fromkeys(consumer.assignment(), 0))
         page.open("#/groups/delays")
         page.see("1 member", "delays-1")
         for step in range(24):

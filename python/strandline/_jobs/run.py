@@ -135,7 +135,7 @@ class Run(Generic[StatusT]):
         Returns
         -------
         JobStatus
-            `lag` is `None` while an input is unreachable. Once the run has ended, it is the last value that the job saw.
+            `lag` is `None` while an input is unreachable. After the run, it is the last value that the job saw.
         """
         if self._error is not None:
             raise self._error

@@ -81,7 +81,8 @@ class CaptureRunner(DatabaseRunner):
         """Return the last measurement of the slot, unless it has expired."""
         if monotonic() - self._measured_at > 3 * MEASURE_INTERVAL:
             return {}
-        return {"lag": self.status.lag, "wal_bytes": self.status.wal_bytes or 0}
+        lag = self.status.lag
+        return {"wal_bytes": self.status.wal_bytes or 0} | ({} if lag is None else {"lag": lag})
 
     def gauges(self) -> dict[str, int]:
         """Return the measurements. The slot of a failed capture keeps growing, so it is measured on demand."""

@@ -13,7 +13,7 @@ import strandline as sl
 from support.brokers import Broker
 from support.browser import Page, running_browser
 from support.compare import Transcript, side_by_side
-from support.topics import at, create, fill
+from support.topics import at, create, fill, wake_groups
 
 
 @side_by_side
@@ -21,6 +21,7 @@ def test_records_groups_and_metrics(bootstrap: str) -> Transcript:
     topic = create(bootstrap, "console", 2)
     fill(bootstrap, topic, 20)
     fill(bootstrap, topic, 5, 1)
+    wake_groups(bootstrap)
     consumer = Consumer({**at(bootstrap), "group.id": "console-readers", "enable.auto.commit": False})
     consumer.commit(offsets=[TopicPartition(topic, 0, 12)], asynchronous=False)
     consumer.close()
@@ -50,6 +51,7 @@ def browser() -> Iterator[webdriver.Chrome]:
 def test_pages_work_with_apache_kafka(kafka: Broker, browser: webdriver.Chrome) -> None:
     topic = create(kafka.bootstrap, "console-pages", 3, retention_ms="-1")
     fill(kafka.bootstrap, topic, 70, 2)
+    wake_groups(kafka.bootstrap)
     consumer = Consumer({**at(kafka.bootstrap), "group.id": "console-pages", "enable.auto.commit": False})
     consumer.commit(offsets=[TopicPartition(topic, 2, 9)], asynchronous=False)
     consumer.close()

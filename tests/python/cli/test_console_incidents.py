@@ -274,13 +274,16 @@ def test_search_reports_transactions_and_late_records(page: Page, site: sl.Clust
     page.see("Skipped 1 record written later with an earlier timestamp")
     assert page.column("Records", VALUE) == ["wanted"]
 
-    with site.producer(transactional_id="pending") as producer, pytest.raises(InterruptedError):  # noqa: PT012
-        with producer.transaction():
-            producer.send(topic.name, "undone").result()
-            send(site, topic, range(4 * HOUR, 4 * HOUR + 5))
-            page.click("Search")
-            page.see("An open transaction hides the newest records of partition 0")
-            raise InterruptedError
+    producer = confluent_kafka.Producer({"bootstrap.servers": site.bootstrap_servers, "transactional.id": "pending"})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce(topic.name, "undone", timestamp=3 * HOUR)
+    assert producer.flush(60) == 0
+    send(site, topic, range(4 * HOUR, 4 * HOUR + 5))
+    page.click("Search")
+    page.see("An open transaction hides the newest records of partition 0")
+
+    producer.abort_transaction()
     until("the abort is visible", lambda: not get(f"{page.url}api/topics/pending/records")["open_transactions"])
     page.click("Search")
     page.see("6 records", "Skipped 1 record of aborted transactions")

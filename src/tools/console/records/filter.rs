@@ -67,6 +67,8 @@ struct KeyMatcher {
     integers: Vec<Vec<u8>>,
     /// The text as hexadecimal bytes, such as `00 ff`.
     hex: Option<Vec<u8>>,
+    /// Whether the text can be the display of a key with JSON escapes, or of a binary key with escapes such as `\xff`.
+    may_differ_in_escapes: bool,
 }
 
 impl KeyMatcher {
@@ -79,6 +81,7 @@ impl KeyMatcher {
             json: serde_json::from_str(text).ok(),
             integers: short.into_iter().chain(long).collect(),
             hex: text.split(' ').map(hex_byte).collect(),
+            may_differ_in_escapes: !text.is_ascii() || text.contains('\\'),
         }
     }
 
@@ -91,8 +94,11 @@ impl KeyMatcher {
         key == self.text.as_bytes()
             || self.integers.iter().any(|integer| integer == key)
             || (self.hex.as_deref() == Some(key) && printable(key).is_none())
-            || (!self.text.is_ascii() && str::from_utf8(key).is_ok_and(|text| readable(text) == self.text))
-            || (self.text.contains('\\') && key.escape_ascii().eq(self.text.bytes()))
+            || (self.may_differ_in_escapes && self.matches_escaped(key))
+    }
+
+    fn matches_escaped(&self, key: &[u8]) -> bool {
+        str::from_utf8(key).is_ok_and(|text| readable(text) == self.text) || key.escape_ascii().eq(self.text.bytes())
     }
 
     /// Compares a decoded key. Whitespace, field order and the quotes around a string do not matter.
