@@ -155,7 +155,7 @@ def test_status_without_a_run(site: Site) -> None:
     site.check_status("stopped", lag=3)
     with job.start() as run:
         assert isinstance(run, sl.Run)
-        until("the run has written", lambda: job.status().lag < lag)
+        until("the run has written", lambda: (current := job.status().lag) is not None and current < lag)
         site.feed(13, 16)
         run.catch_up(timeout=60)
         assert site.delivered() == list(range(16))

@@ -179,6 +179,8 @@ export function showGroup(place, view) {
 
   function sample(lag, isPartial) {
     if (lag === null && !points.length) return;
+    // A gap needs only its two ends, so a long one does not push out the samples.
+    if (lag === null && points.at(-1).lag === null && points.at(-2)?.lag === null) points.pop();
     points.push({ at: Date.now(), lag, isPartial });
     points.splice(0, points.length - POINTS);
     drawing.replaceChildren(chart(points, Math.max(drawing.clientWidth, 300)));
