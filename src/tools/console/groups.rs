@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
 use strandline_admin::share_groups::SharePartitionBacklog;
-use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::ids::Offset;
 use strandline_network::metadata::CachedTopicMetadata;
 use strandline_scan::find::OFFSETS_TOPIC;
 
