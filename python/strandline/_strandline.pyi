@@ -83,6 +83,7 @@ from strandline.typing import (
     Headers,
     Input,
     KeyReading,
+    Keys,
     LazyFrame,
     MappingFormat,
     Mask,
@@ -5411,6 +5412,7 @@ class _Scannable:
         end: Position = "latest",
         *,
         partitions: Numbers | None = None,
+        keys: Keys | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
         key_format: KeyReading = "binary",
@@ -5423,7 +5425,6 @@ class _Scannable:
         batch_rows: int | None = None,
         limit: int | None = None,
         isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
-        read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
         check_crcs: bool = True,
@@ -7662,6 +7663,8 @@ class NativeScan:
         """
     def unparsed_dates(self) -> list[list[str]]:
         """Return the path of each column, or field within one, that is text and that `parse_dates` would make a time."""
+    def mostly_with_keys(self, keys: Keys) -> NativeScan:
+        """Return a scan that has all rows with these keys, and decodes as few others as it can."""
     def mostly_before(self, timestamp: int) -> NativeScan:
         """Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can."""
     @property

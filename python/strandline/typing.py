@@ -67,6 +67,9 @@ Names: TypeAlias = str | Iterable[str]
 Numbers: TypeAlias = int | Iterable[int]
 """One or more partition numbers or node IDs."""
 
+Keys: TypeAlias = str | bytes | float | UUID | Iterable[Any]
+"""One or more record keys, as the scan's `key_format` would decode them."""
+
 Partition: TypeAlias = tuple[TopicName, int]
 """A `TopicPartition`, or a tuple such as `("orders", 0)`."""
 
@@ -227,12 +230,12 @@ class ScanOptions(ReadOptions, total=False):
 
     start: Position
     end: Position
+    keys: Keys | None
     headers: bool
     binary: Literal["auto", "view", "large", "small"]
     batch_rows: int | None
     limit: int | None
     isolation_level: Literal["read_committed", "read_uncommitted"]
-    read_to_end: bool
     tombstones: str | None
     strict: bool
     check_crcs: bool
@@ -378,6 +381,7 @@ __all__ = [
     "Headers",
     "Input",
     "KeyReading",
+    "Keys",
     "LazyFrame",
     "MappingFormat",
     "Mask",

@@ -4,6 +4,7 @@ DuckDB pushes filters down only when it executes a query, and never pushes limit
 only once, this module extracts both from the syntax tree:
 
 - WHERE conditions, joined by AND, that compare `partition`, `offset` or `timestamp` with a constant;
+- such conditions of the form `key = constant` or `key IN (constants)`;
 - the LIMIT, if each table row produces exactly one result row.
 
 Nothing else narrows the scan. DuckDB still applies the whole query to the resulting rows.
@@ -13,14 +14,20 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from strandline._base.optional import needs
 from strandline._sql import syntax
 from strandline.scan import _bounds as bounds
+from strandline.scan import _reading as reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    import pyarrow as pa
+
     from strandline._sql.syntax import Node
     from strandline._strandline import NativeScan
+
+_Key = str | bytes | int
 
 _OPERATORS = {
     "COMPARE_EQUAL": "==",
@@ -67,7 +74,10 @@ class Pushdown:
             if select.get("sample"):
                 return scan
             if select.get("where_clause"):
-                return bounds.narrow(scan, self._comparisons(select, table, scan))
+                narrowed = bounds.narrow(scan, self._comparisons(select, table, scan))
+                for keys in self._key_lists(select, table, scan):
+                    narrowed = narrowed.mostly_with_keys(keys)
+                return narrowed
             rows = self._needed_rows(select) if select["from_table"] is table else None
             return scan if rows is None else scan.limit(rows)
         return scan
@@ -84,21 +94,14 @@ class Pushdown:
 
     def _comparisons(self, select: Node, table: Node, scan: NativeScan) -> Iterator[bounds.Comparison]:
         """Yield the bounds that a SELECT's WHERE clause places on the table's columns."""
-        # A column must be qualified with the table's name, unless this is the only table in the FROM clause.
-        prefixes = [[(table["alias"] or table["table_name"]).lower()]]
-        if select["from_table"] is table:
-            prefixes.append([])
-        columns = {column.lower(): (column, content) for column, content in scan.columns}
-
-        for reference, operator, operands in _conditions(select["where_clause"]):
-            *prefix, last = map(str.lower, reference["column_names"])
-            column, content = columns.get(last, ("", ""))
-            if prefix not in prefixes or content not in ("partition", "offset", "timestamp"):
+        lowercase_names = {column.lower() for column, _ in scan.columns}
+        for column, content, operator, operands in _table_conditions(select, table, scan):
+            if content not in ("partition", "offset", "timestamp"):
                 continue
 
             # The query runs later, when the current time is greater. That can only raise a lower bound, so lower bounds
             # are safe.
-            allows_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
+            allows_clock = operator in (">", ">=") and lowercase_names.isdisjoint(_CLOCKS)
             if not all(_is_constant(operand) or (allows_clock and _follows_clock(operand)) for operand in operands):
                 continue
 
@@ -116,6 +119,47 @@ class Pushdown:
                 yield column, ">=", min(constants)
             if operator in ("<", "<=", "=="):
                 yield column, "<=", max(constants) + (1 if is_time else 0)
+
+    def _key_lists(self, select: Node, table: Node, scan: NativeScan) -> Iterator[list[_Key]]:
+        """Yield the keys that each condition of a SELECT's WHERE clause allows."""
+        for column, content, operator, operands in _table_conditions(select, table, scan):
+            if content != "key" or operator != "==" or not all(map(_is_constant, operands)):
+                continue
+
+            key_type = reading.schema(scan).field(column).type
+            keys = self._evaluate_keys(operands, key_type)
+            if keys is not None:
+                yield keys
+
+    def _evaluate_keys(self, expressions: list[Node], key_type: pa.DataType) -> list[_Key] | None:
+        """Evaluate constants as keys. Return `None` if DuckDB would convert the keys instead, as in `key = 7`."""
+        types = needs("pyarrow", "sql").types
+        is_text = types.is_string(key_type) or types.is_large_string(key_type) or types.is_string_view(key_type)
+        is_binary = types.is_binary(key_type) or types.is_large_binary(key_type) or types.is_binary_view(key_type)
+
+        try:
+            # A cast could attach a collation to a string.
+            if is_text and any(node.get("class") == "CAST" for node in syntax.nodes(expressions)):
+                return None
+            text = syntax.select_sql(self._connection, select_list=expressions)
+            row = self._connection.execute(text, syntax.params_of(expressions, self._params)).fetchall()[0]
+        except self._duckdb.Error:
+            # Leave it to the query itself to report an invalid constant.
+            return None
+
+        keys: list[_Key] = []
+        for value in row:
+            if value is None:
+                continue
+            if is_binary and isinstance(value, str) and value.isascii() and "\\" not in value:
+                keys.append(value.encode())
+            elif (is_binary and isinstance(value, bytes)) or (is_text and isinstance(value, str)):
+                keys.append(value)
+            elif types.is_integer(key_type) and type(value) is int:
+                keys.append(value)
+            else:
+                return None
+        return keys
 
     def _needed_rows(self, select: Node) -> int | None:
         """Return how many table rows a SELECT without a WHERE clause needs, or `None` if it may need all of them."""
@@ -186,6 +230,29 @@ class _Comparison(NamedTuple):
     column: Node
     operator: str
     operands: list[Node]
+
+
+class _TableCondition(NamedTuple):
+    """A comparison on a column of a scan."""
+
+    column: str
+    content: str
+    operator: str
+    operands: list[Node]
+
+
+def _table_conditions(select: Node, table: Node, scan: NativeScan) -> Iterator[_TableCondition]:
+    """Yield the comparisons that a SELECT's WHERE clause requires of the table's columns."""
+    # A column must be qualified with the table's name, unless this is the only table in the FROM clause.
+    prefixes = [[(table["alias"] or table["table_name"]).lower()]]
+    if select["from_table"] is table:
+        prefixes.append([])
+    columns = {column.lower(): (column, content) for column, content in scan.columns}
+
+    for reference, operator, operands in _conditions(select["where_clause"]):
+        *prefix, last = map(str.lower, reference["column_names"])
+        if prefix in prefixes and last in columns:
+            yield _TableCondition(*columns[last], operator, operands)
 
 
 def _conditions(node: Node) -> Iterator[_Comparison]:

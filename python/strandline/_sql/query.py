@@ -203,7 +203,7 @@ def _scans(
         as_of = None
         if end is not None or (start is not None and not is_latest):
             first = "earliest" if is_latest or start is None else start
-            selected = topic.scan(first, end, partitions=partitions, read_to_end=True)._native
+            selected = topic.scan(first, end, partitions=partitions)._native
             as_of = selected.end_time
             # A point-in-time state also needs the later records, which show whether compaction affects the result.
             is_point_in_time = is_latest and as_of is not None

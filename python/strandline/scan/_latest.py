@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 # The scan options that control which records are read, and how. All other options control the columns.
-RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "read_to_end", "strict", "check_crcs")
+RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "strict", "check_crcs")
+# The options that give `keys` its meaning.
+_KEY_OPTIONS = ("key_format", "key_schema", "errors")
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:
@@ -28,6 +30,9 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
     """Return a scan of the latest record per key before `as_of`, in epoch milliseconds."""
     options = dict(options or {})
     record_options = {name: options.pop(name) for name in RECORD_OPTIONS if name in options}
+    if (keys := options.pop("keys", None)) is not None:
+        record_options["keys"] = keys
+        record_options |= {name: options[name] for name in _KEY_OPTIONS if name in options}
     records = topic.scan(**record_options)._native
 
     is_whole = record_options.get("start") in (None, "earliest")

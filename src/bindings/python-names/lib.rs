@@ -106,6 +106,7 @@ names! {
     plain = "strandline._schemas.plain": for_reader;
     scan = "strandline.scan": Committed, Scan, _left_out;
     scan_html = "strandline.scan._html": cluster, topic;
+    scan_keys = "strandline.scan._keys": KeyMatcher, encode;
     scan_progress = "strandline.scan._progress": Display, report, report_sampling;
     send_progress = "strandline._sending.progress": SendDisplay, add_note;
     sql = "strandline._sql.query": sql;

@@ -64,11 +64,6 @@ impl TopicOrigin<'_> {
         })
     }
 
-    /// Returns whether the topic is in an `open_cluster` directory, whose scans return the same rows in every process.
-    pub(crate) fn shares_directory(&self) -> bool {
-        matches!(self, TopicOrigin::Cluster(source) if source.shares_directory())
-    }
-
     /// Returns the location that another process can use to reopen the topic.
     pub fn place(&self) -> TopicLocation {
         match self {

@@ -4,6 +4,7 @@
 //! [`TopicScanSpec`]. A restored scan does not connect to the cluster until the first row is read.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ use strandline_python_source::ClusterSource;
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
-    ColumnForm, FieldPath, GapPolicy, HeaderColumn, KafkaFetchSource, KeySchemas, PartitionOffsetRange,
+    ColumnForm, FieldPath, GapPolicy, HeaderColumn, KafkaFetchSource, KeyFilter, KeySchemas, PartitionOffsetRange,
     PrimitiveSerdeFormat, ScanColumn, ScanError, ScanSchema, SelectedOffsetsByPartition, TimeRange, TopicScan,
     TopicScanSpec, ValueSchemas,
 };
@@ -32,8 +33,10 @@ use crate::origin::TopicLocation;
 use crate::store_logs::StoreLocation;
 use crate::{origin, plain, store_logs};
 
-/// The version of the pickled dict's format. Unpickling rejects any other version.
+/// The version of the pickled dict's format. Unpickling rejects unknown versions.
 const FORMAT: u32 = 1;
+/// The format of a scan with a key filter, which a reader of [`FORMAT`] would ignore.
+const KEYED_FORMAT: u32 = 2;
 
 /// Converts a scan to a dict.
 pub(crate) fn write<'py>(
@@ -42,11 +45,22 @@ pub(crate) fn write<'py>(
     scan: &TopicScan,
     is_auto_binary: bool,
 ) -> PyResult<Bound<'py, PyDict>> {
-    let TopicScanSpec { topic, topic_id, ranges, scan_schema, batch_rows, limit, read_committed, times, selection } =
-        scan.parts();
+    let TopicScanSpec {
+        topic,
+        topic_id,
+        ranges,
+        scan_schema,
+        batch_rows,
+        limit,
+        read_committed,
+        times,
+        selection,
+        skippable,
+        keys,
+    } = scan.parts();
 
     let dict = PyDict::new(py);
-    dict.set_item("format", FORMAT)?;
+    dict.set_item("format", if keys.is_some() { KEYED_FORMAT } else { FORMAT })?;
 
     match location {
         TopicLocation::Cluster { bootstrap, config } => {
@@ -114,6 +128,10 @@ pub(crate) fn write<'py>(
     dict.set_item("read_committed", read_committed)?;
     dict.set_item("check_crcs", scan.source().checks_crcs())?;
     dict.set_item("times", (times.start, times.end))?;
+    let pairs = |ranges: &Vec<Range<Offset>>| ranges.iter().map(|range| (range.start, range.end)).collect::<Vec<_>>();
+    let skippable = skippable.iter().map(|(partition, ranges)| (*partition, pairs(ranges)));
+    dict.set_item("skippable", skippable.collect::<BTreeMap<_, _>>())?;
+    dict.set_item("keys", keys.as_ref().map(KeyFilter::keys))?;
     dict.set_item("fails_at_gaps", scan.gap_policy() == GapPolicy::Fail)?;
 
     Ok(dict)
@@ -132,7 +150,7 @@ pub(crate) struct RestoredScan {
 /// Restores a scan from a dict.
 pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<RestoredScan> {
     let format: u32 = item(dict, "format")?;
-    if format != FORMAT {
+    if format != FORMAT && format != KEYED_FORMAT {
         return Err(PyValueError::new_err(format!(
             "this scan was pickled by another version of strandline (format {format}, this one reads {FORMAT}): use \
              the same version in both processes"
@@ -168,7 +186,11 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let topic_id: Uuid = topic_id.parse().map_err(|error| PyValueError::new_err(format!("topic_id: {error}")))?;
     // Pickles from earlier versions have no `times` entry.
     let (start, end) = dict.get_item("times")?.map(|times| times.extract()).transpose()?.unwrap_or_default();
+    let skippable: BTreeMap<i32, Vec<(Offset, Offset)>> = optional(dict, "skippable")?.unwrap_or_default();
+    let to_ranges = |pairs: Vec<(Offset, Offset)>| pairs.into_iter().map(|(start, end)| start..end).collect();
     let mut parts = TopicScanSpec {
+        skippable: Arc::new(skippable.into_iter().map(|(partition, pairs)| (partition, to_ranges(pairs))).collect()),
+        keys: optional(dict, "keys")?.map(KeyFilter::new),
         times: TimeRange { start, end },
         selection: optional(dict, "selection")?.map(SelectedOffsetsByPartition::new),
         topic: item(dict, "topic")?,

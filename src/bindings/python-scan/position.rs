@@ -208,12 +208,8 @@ pub(crate) struct Resumed {
 
 /// Resolves a scan's offsets. A scan that starts at per-partition offsets never ends before them, so its end offsets
 /// can be used as the start of the next scan.
-pub(crate) fn resumed(
-    source: &SharedScanSource,
-    options: ScanOptions,
-    read_to_end: bool,
-) -> Result<Resumed, ScanError> {
-    let mut scan = TopicScan::searching(source.clone(), options.clone(), read_to_end)?;
+pub(crate) fn resumed(source: &SharedScanSource, options: ScanOptions) -> Result<Resumed, ScanError> {
+    let mut scan = TopicScan::new(source.clone(), options.clone())?;
     let unchanged = |scan| Resumed { scan, past_end_warnings: Vec::new(), min_positions: BTreeMap::new() };
     let ScanBound::Offsets(starts) = &options.start else { return Ok(unchanged(scan)) };
 

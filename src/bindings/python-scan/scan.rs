@@ -6,6 +6,7 @@
 mod arguments;
 mod bounds;
 mod decoding;
+mod keys;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -350,8 +351,9 @@ impl NativeScan {
     }
 
     /// Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can.
-    fn mostly_before(&self, timestamp: i64) -> PyResult<NativeScan> {
-        Ok(self.with_scan(self.scan.get()?.mostly_before(timestamp)))
+    fn mostly_before(&self, py: Python<'_>, timestamp: i64) -> PyResult<NativeScan> {
+        let scan = self.readable()?.clone();
+        Ok(self.with_scan(work::run(py, move || scan.mostly_before(timestamp))?))
     }
 
     /// Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian.

@@ -14,6 +14,8 @@ end : Position, default "latest"
     Where to stop (exclusive). Accepts the same values as `start`.
 partitions : int or list of int, optional
     Partitions to read. Defaults to all partitions.
+keys : list, optional
+    Read only the records with these keys, given as `key_format` would decode them.
 columns : list of str or dict of str to str, optional
     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
 headers : bool, default True
@@ -42,8 +44,6 @@ limit : int, optional
     Maximum number of rows to read.
 isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
     Use `"read_uncommitted"` to include records from open and aborted transactions.
-read_to_end : bool, default False
-    If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
 tombstones : str, optional
     Add a boolean column with this name that is `True` for records with a null value.
 strict : bool, default False
@@ -86,6 +86,10 @@ macro_rules! scannable {
             ///     like record timestamps.
             /// partitions : int or list of int, optional
             ///     Partitions to read. Defaults to all partitions.
+            /// keys : list, optional
+            ///     Read only the records with these keys, without decoding the other values. Pass each key as
+            ///     `key_format` would decode it: `str` or `bytes` by default, a number for `"int64"`, a dict for
+            ///     `"json"`. `None` in the list selects records without a key. Every partition is searched.
             /// columns : list of str or dict of str to str, optional
             ///     Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             ///     dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
@@ -146,10 +150,6 @@ macro_rules! scannable {
             ///     equally, and a commit covers exactly the returned rows.
             /// isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             ///     Use `"read_uncommitted"` to include records from open and aborted transactions.
-            /// read_to_end : bool, default False
-            ///     If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
-            ///     over the network stops searching after about 16 MiB and warns that rows may be missing. A strict
-            ///     scan always searches to the end.
             /// tombstones : str, optional
             ///     Add a boolean column with this name that is `True` for records with a null value. Without it, a
             ///     tombstone looks the same as an empty JSON object.
@@ -184,15 +184,15 @@ macro_rules! scannable {
             /// [(1, 'AA'), (2, 'UA')]
             #[pyo3(
                 signature = (
-                    start=None, end=None, *, partitions=None, columns=None, headers=true, key_format=None, value_format=None,
+                    start=None, end=None, *, partitions=None, keys=None, columns=None, headers=true, key_format=None, value_format=None,
                     schema=None, key_schema=None, parse_dates=None, binary="auto", errors="raise", batch_rows=None, limit=None,
-                    isolation_level=None, read_to_end=false, tombstones=None, strict=false, check_crcs=true,
+                    isolation_level=None, tombstones=None, strict=false, check_crcs=true,
                     key=None, value=None, isolation=None, _for_job=false, **unknown
                 ),
-                text_signature = "($self, start='earliest', end='latest', *, partitions=None, columns=None, headers=True, \
+                text_signature = "($self, start='earliest', end='latest', *, partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
+                    tombstones=None, strict=False, check_crcs=True)"
             )]
             #[allow(clippy::too_many_arguments)]
             fn scan<'py>(
@@ -201,6 +201,7 @@ macro_rules! scannable {
                 start: Option<&Bound<'py, PyAny>>,
                 end: Option<&Bound<'py, PyAny>>,
                 #[pyo3(from_py_with = arg::partitions)] partitions: Option<Vec<i32>>,
+                keys: Option<&Bound<'py, PyAny>>,
                 columns: Option<&Bound<'py, PyAny>>,
                 headers: bool,
                 key_format: Option<&Bound<'py, pyo3::types::PyString>>,
@@ -213,7 +214,6 @@ macro_rules! scannable {
                 batch_rows: Option<usize>,
                 limit: Option<u64>,
                 isolation_level: Option<&str>,
-                read_to_end: bool,
                 tombstones: Option<String>,
                 strict: bool,
                 check_crcs: bool,
@@ -231,6 +231,7 @@ macro_rules! scannable {
                     start,
                     end,
                     partitions,
+                    keys,
                     columns,
                     key: strandline_python_runtime::either!(key_format, key)?,
                     value: strandline_python_runtime::either!(value_format, value)?,
@@ -243,7 +244,6 @@ macro_rules! scannable {
                     limit,
                     isolation: strandline_python_runtime::either!(isolation_level, isolation)?.unwrap_or("read_committed"),
                     headers,
-                    read_to_end,
                     tombstones,
                     strict,
                     check_crcs,
@@ -300,10 +300,10 @@ macro_rules! scannable {
             /// [('tea', 4)]
             #[pyo3(
                 signature = (as_of=None, **options),
-                text_signature = "($self, as_of=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, as_of=None, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
+                    tombstones=None, strict=False, check_crcs=True)"
             )]
             fn latest<'py>(
                 slf: &Bound<'py, Self>,
@@ -343,10 +343,10 @@ macro_rules! scannable {
             /// 0       11
             #[pyo3(
                 signature = (rows=5, **options),
-                text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
+                    tombstones=None, strict=False, check_crcs=True)"
             )]
             fn head<'py>(
                 slf: &Bound<'py, Self>,
@@ -372,10 +372,10 @@ macro_rules! scannable {
             ///     A scan of those rows that displays as a table.
             #[pyo3(
                 signature = (rows=5, **options),
-                text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, rows=5, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
+                    tombstones=None, strict=False, check_crcs=True)"
             )]
             fn tail<'py>(
                 slf: &Bound<'py, Self>,
@@ -417,10 +417,10 @@ macro_rules! scannable {
             #[pyo3(
                 name = "to_pandas",
                 signature = (**options),
-                text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
+                    tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn read_pandas<'py>(
                 slf: &Bound<'py, Self>,
@@ -459,10 +459,10 @@ macro_rules! scannable {
             #[pyo3(
                 name = "to_polars",
                 signature = (**options),
-                text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
+                    tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn read_polars<'py>(
                 slf: &Bound<'py, Self>,
@@ -490,10 +490,10 @@ macro_rules! scannable {
             #[pyo3(
                 name = "to_pyarrow",
                 signature = (**options),
-                text_signature = "($self, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
+                    tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn read_pyarrow<'py>(
                 slf: &Bound<'py, Self>,
@@ -519,10 +519,10 @@ macro_rules! scannable {
             #[pyo3(
                 name = "to_duckdb",
                 signature = (connection=None, **options),
-                text_signature = "($self, connection=None, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, connection=None, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True)"
+                    tombstones=None, strict=False, check_crcs=True)"
             )]
             fn read_duckdb<'py>(
                 slf: &Bound<'py, Self>,
@@ -552,10 +552,10 @@ macro_rules! scannable {
             ///     The number of rows written.
             #[pyo3(
                 signature = (path, **options),
-                text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, columns=None, headers=True, \
+                text_signature = "($self, path, *, start='earliest', end='latest', partitions=None, keys=None, columns=None, headers=True, \
                     key_format='binary', value_format='binary', schema=None, key_schema=None, parse_dates=False, \
                     binary='auto', errors='raise', batch_rows=None, limit=None, isolation_level='read_committed', \
-                    read_to_end=False, tombstones=None, strict=False, check_crcs=True, progress=None)"
+                    tombstones=None, strict=False, check_crcs=True, progress=None)"
             )]
             fn write_parquet<'py>(
                 slf: &Bound<'py, Self>,

@@ -3,13 +3,14 @@
 //! ListOffsets and every reader inside the broker's process use this module, so they agree on the start and end of a
 //! partition and on the offset of a timestamp.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_config::broker as key;
-use strandline_log::{AbortedTxn, ReadError, TimestampAndOffset};
+use strandline_log::{AbortedTxn, ReadError, SkipSearch, TimestampAndOffset};
 use strandline_protocol::ErrorCode;
 use strandline_replica::Partition;
 
@@ -159,6 +160,27 @@ impl PartitionOffsets {
                 return Ok(found);
             }
         }
+    }
+
+    /// Returns the offsets that a time range scan can skip, in the object store and the local log. Offsets whose time
+    /// bounds cannot be read or rebuilt before `deadline` are not skippable.
+    pub async fn skippable_offsets(&self, mut search: SkipSearch, deadline: Duration) -> Vec<Range<Offset>> {
+        // A truncation can replace the records above the high watermark.
+        search.offsets.end = search.offsets.end.min(self.partition.high_watermark());
+
+        let local_start = self.partition.local_log_start_offset();
+        if let Some(remote_segments) = self.remote_segments()
+            && search.offsets.start < local_start
+        {
+            let remote = SkipSearch::new(search.clip(&(0..local_start)), search.times.clone());
+            // If the store fails, the scan reads its segments, and reports the error if it persists.
+            search.skippable =
+                remote_segments.skippable_offsets(&self.partition, &remote, deadline).await.unwrap_or_default();
+        }
+
+        search.offsets.start = search.offsets.start.max(local_start);
+        self.partition.log_reader().find_skippable(&mut search, &|| self.node.socket_clock.monotonic() >= deadline);
+        search.skippable
     }
 
     /// Finds the first record with the largest timestamp, in the object store or the local log.

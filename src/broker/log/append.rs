@@ -18,6 +18,7 @@ use super::fs::FsyncMode;
 use super::log::Log;
 use super::producer_state::{ProducerBatch, SequenceCheckResult, SequenceError};
 use super::segment::BatchInfo;
+use super::time_bounds::{TimeBlock, TimeBounds};
 use super::transaction_index::{self, AbortedTxn};
 use super::verification::{FirstTxnBatch, TxnVerificationGuard};
 
@@ -77,6 +78,8 @@ struct PreparedBatch {
     last_offset: Offset,
     leader_epoch: LeaderEpoch,
     max_timestamp: Timestamp,
+    /// The bounds of the record timestamps, if validation has revealed them.
+    time_bounds: Option<TimeBounds>,
     producer: Option<ProducerBatch>,
     marker: Option<EndTxnMarker>,
 }
@@ -166,7 +169,7 @@ impl Log {
         let mut scratch = Vec::new();
 
         for frame in frames {
-            let frame = self.validate_and_convert(frame?, append_options.origin, now, &mut scratch)?;
+            let (frame, time_bounds) = self.validate_and_convert(frame?, append_options.origin, now, &mut scratch)?;
             let batch = parse(&frame)?;
             let last_offset = next_offset + i64::from(batch.last_offset_delta());
             let producer = producer_batch(&batch, next_offset).map(|batch| ProducerBatch { leader_epoch, ..batch });
@@ -193,6 +196,7 @@ impl Log {
                 last_offset,
                 leader_epoch,
                 max_timestamp: batch.max_timestamp(),
+                time_bounds: Some(if batch.is_control() { TimeBounds::EMPTY } else { time_bounds }),
                 producer,
                 marker,
                 frame,
@@ -239,6 +243,7 @@ impl Log {
                 last_offset,
                 leader_epoch,
                 max_timestamp: batch.max_timestamp(),
+                time_bounds: None,
                 producer: producer_batch(&batch, base_offset),
                 marker: end_txn_marker(&batch)?,
                 frame,
@@ -291,6 +296,7 @@ impl Log {
                 last_offset,
                 leader_epoch,
                 max_timestamp: batch.max_timestamp(),
+                time_bounds: None,
                 producer: None,
                 marker: None,
                 frame,
@@ -378,15 +384,15 @@ impl Log {
         Ok(SequenceCheckResult::Append)
     }
 
-    /// Validates a batch against the topic's configuration and returns the frame to write. The frame is unchanged
-    /// unless it must be recompressed or its timestamps must be rewritten.
+    /// Validates a batch against the topic's configuration and returns the frame to write, with its time bounds. The
+    /// frame is unchanged unless it must be recompressed or its timestamps must be rewritten.
     fn validate_and_convert(
         &self,
         frame: Bytes,
         origin: AppendOrigin,
         now: Timestamp,
         scratch: &mut Vec<u8>,
-    ) -> Result<Bytes, AppendError> {
+    ) -> Result<(Bytes, TimeBounds), AppendError> {
         let batch = parse(&frame)?;
         let limit = self.config.max_message_bytes;
         let too_large = |size| AppendError::MessageTooLarge { size, limit };
@@ -427,15 +433,18 @@ impl Log {
 
         let batch = parse(&converted)?;
         match self.config.timestamp_type {
-            TimestampType::LogAppendTime => Ok(batch.with_timestamps(TimestampType::LogAppendTime, now)),
+            TimestampType::LogAppendTime => {
+                Ok((batch.with_timestamps(TimestampType::LogAppendTime, now), TimeBounds::at(now)))
+            }
             TimestampType::CreateTime => {
                 self.check_timestamps(&batch, summary.min_timestamp, summary.max_timestamp, now)?;
+                let bounds = TimeBounds { min: summary.min_timestamp, max: summary.max_timestamp };
                 // The time index and retention rely on the header's maximum, so correct it if the producer got it
                 // wrong.
                 if batch.max_timestamp() != summary.max_timestamp {
-                    return Ok(batch.with_timestamps(TimestampType::CreateTime, summary.max_timestamp));
+                    return Ok((batch.with_timestamps(TimestampType::CreateTime, summary.max_timestamp), bounds));
                 }
-                Ok(converted)
+                Ok((converted, bounds))
             }
         }
     }
@@ -530,6 +539,11 @@ impl Log {
             };
             segment.index_batch(&info, needs_index_entry);
             segment.record_append(&info);
+            if let Some(bounds) = batch.time_bounds {
+                segment
+                    .time_bounds
+                    .insert(TimeBlock { offsets: batch.base_offset..batch.last_offset + 1, bounds }, size);
+            }
             has_new_index_entry |= needs_index_entry;
             self.active.bytes_since_index_entry =
                 if needs_index_entry { size } else { self.active.bytes_since_index_entry + size };

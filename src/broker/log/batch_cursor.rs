@@ -25,7 +25,7 @@ impl LogReader {
     /// Returns a cursor over the verified batches that overlap `offsets`.
     pub fn batches(&self, offsets: Range<Offset>) -> LogBatchCursor {
         let remaining = offsets.start..offsets.end.min(self.log_end_offset());
-        let reader = self.clone().prefetching_until(remaining.end);
+        let reader = self.clone().stopping_at(remaining.end);
         LogBatchCursor { reader, remaining, buffer: Bytes::new(), position: 0 }
     }
 }

@@ -15,6 +15,7 @@
 //!     manifest.valid-until.deleted         manifest.rs
 //!     partition.metadata                   partition_metadata.rs
 //!     segment-checkpoint                   segment_checkpoint.rs
+//!     segment-checkpoint.part.deleted      time_bounds/file.rs
 //! ```
 //! A [`Log`] has one writer and any number of [`LogReader`]s. Reads return slices of the memory-mapped segment. All
 //! disk access goes through a [`FileSystem`](fs::FileSystem), and each file format's module documents its crash
@@ -45,6 +46,7 @@ pub mod fs;
 mod in_doubt;
 mod index_file;
 pub mod leader_epoch;
+mod listing;
 pub mod manifest;
 mod page_cache;
 mod point_in_time;
@@ -78,6 +80,7 @@ mod segment_checkpoint;
 mod set_aside;
 mod shared;
 mod tier;
+mod time_bounds;
 pub mod time_index;
 pub mod transaction_index;
 mod truncate;
@@ -102,6 +105,7 @@ pub use scrub::LogScrubber;
 pub use shared::shared_offsets;
 pub use snapshot::{LogSnapshot, copy_log};
 pub use tier::{ClosedSegment, MarkersToRewrite, SegmentInfo, SegmentUploadJob, TieredLogStart};
+pub use time_bounds::{SkipSearch, TimeBlock, TimeBounds};
 pub use transaction_index::AbortedTxn;
 pub use trust::LogIntegrityMonitor;
 pub use verification::{FirstTxnBatch, TxnVerificationGuard};

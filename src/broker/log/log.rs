@@ -155,7 +155,7 @@ impl LogReadSnapshot {
 pub struct LogReader {
     pub(super) shared: Arc<SharedLogState>,
     pub(super) check_crcs: bool,
-    pub(super) prefetch_end: Offset,
+    pub(super) stop_offset: Offset,
 }
 
 /// The options for opening a log.
@@ -194,7 +194,7 @@ impl Log {
 
     /// Returns a reader of the log.
     pub fn reader(&self) -> LogReader {
-        LogReader { shared: Arc::clone(&self.shared), check_crcs: true, prefetch_end: Offset::MAX }
+        LogReader { shared: Arc::clone(&self.shared), check_crcs: true, stop_offset: Offset::MAX }
     }
 
     /// The log's configuration.

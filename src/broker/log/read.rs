@@ -68,10 +68,10 @@ impl LogReader {
         LogReader { check_crcs: false, ..self }
     }
 
-    /// Returns a reader that prefetches only up to about `end`, for a caller that will stop there.
+    /// Returns a reader for a caller that will stop at `end`. Reads and prefetching end with the batch that reaches it.
     #[must_use]
-    pub fn prefetching_until(self, end: Offset) -> LogReader {
-        LogReader { prefetch_end: end, ..self }
+    pub fn stopping_at(self, end: Offset) -> LogReader {
+        LogReader { stop_offset: end, ..self }
     }
 
     pub(super) fn view(&self) -> LogReadSnapshot {
@@ -179,7 +179,7 @@ impl LogReader {
                 max_bytes,
                 min_one,
                 check_crcs: self.check_crcs,
-                prefetch_end: self.prefetch_end,
+                stop_offset: self.stop_offset,
                 next_segments: &view.segments[index + 1..],
             };
             let records = segment.read(params).map_err(|error| read_error(segment, offset, error))?;

@@ -34,14 +34,15 @@ use super::dir::{CLEAN_SHUTDOWN, LOCK, find_partitions};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
+use super::listing::{DirectoryListing, classify_files};
 use super::log::{LogReadSnapshot, LogReader, SharedLogState};
 use super::manifest::{LogManifest, ManifestEntry, SegmentScan};
 use super::meta_properties::MetaProperties;
 use super::order::OffsetOrderValidator;
 use super::producer_recovery::{MissingSnapshot, find_producers, repair_aborted};
-use super::recovery::{DirectoryListing, SegmentCheckResult, base_of, check_in_order, classify_files, swapped_range};
+use super::recovery::{SegmentCheckResult, base_of, check_in_order, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
-use super::set_aside;
+use super::{set_aside, time_bounds};
 
 /// A data directory opened for reading only.
 #[derive(Debug, Clone)]
@@ -276,6 +277,8 @@ impl ReadOnlyLogLoader<'_> {
         let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, missing_snapshot, notes)?;
         repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted_txns)?;
 
+        time_bounds::file::load(self.file_cache.fs().as_ref(), &self.dir, &segments);
+
         let view = LogReadSnapshot {
             active_size: segments.last().map_or(0, |segment| segment.size()),
             segments: segments.into(),
@@ -289,7 +292,7 @@ impl ReadOnlyLogLoader<'_> {
 
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
         Ok(ReadOnlyLog {
-            reader: LogReader { shared: Arc::new(shared), check_crcs: true, prefetch_end: Offset::MAX },
+            reader: LogReader { shared: Arc::new(shared), check_crcs: true, stop_offset: Offset::MAX },
             saved_start: self.log_start,
             is_replicated: self.manifest.is_replicated,
             unserved_from: self.unserved_from,

@@ -29,12 +29,12 @@ use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
 use super::fs::names::{check_partition_dir, create_partition_dir};
-use super::fs::{DirEntry, FileSystem, OpenMode, SharedFs, remove_if_exists, unshare};
+use super::fs::{FileSystem, OpenMode, SharedFs, remove_if_exists, unshare};
 use super::leader_epoch::LeaderEpochs;
+use super::listing::{DirectoryListing, classify_files};
 use super::log::{ActiveSegment, Log, LogOptions, LogReadSnapshot, SharedLogState, segment_config};
 use super::manifest::{self, LogManifest, SegmentScan};
 use super::order::OffsetOrderValidator;
-use super::ownership::is_log_file;
 use super::pending_deletions::PendingDeletions;
 use super::producer_recovery::{
     MissingSnapshot, RecoveredProducers, load_producers, repair_aborted, write_transaction_indexes,
@@ -44,6 +44,7 @@ use super::producer_state::{GapRetryWindow, ProducerStates};
 use super::segment::{self, INDEX, LOG, SUFFIXES, Segment, SegmentConfig, TIME_INDEX, TXN_INDEX};
 use super::segment_checkpoint::{self, SegmentCheckpoint};
 use super::set_aside;
+use super::time_bounds::file::{self as time_bounds_file, FILE as TIME_BOUNDS};
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerifications;
 
@@ -159,6 +160,9 @@ impl LogLoader {
         }
 
         producers.expire(self.options.now, self.options.config.producer_id_expiration_ms);
+        if files.iter().any(|name| name == TIME_BOUNDS) {
+            time_bounds_file::load(self.fs(), &dir, &segments);
+        }
         let log = self.assemble(segments, producers, aborted, epochs, log_start, log_end)?;
         Ok((log, self.report))
     }
@@ -560,44 +564,6 @@ fn mark_segments_with_aborted(segments: &[Arc<Segment>], aborted: &[AbortedTxn],
             segment.mark_has_aborted();
         }
     }
-}
-
-/// The file names in a partition's directory, grouped by how recovery handles them. Each list is sorted.
-#[derive(Debug, Default)]
-pub(super) struct DirectoryListing {
-    /// Files that are kept.
-    pub(super) kept_files: Vec<String>,
-    /// Complete compacted segments that have not replaced their source segments yet.
-    pub(super) swap_files: Vec<String>,
-    /// Leftover files to remove.
-    pub(super) leftover_files: Vec<String>,
-}
-
-/// Classifies the log's files into a [`DirectoryListing`], ignoring the user's files.
-pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
-    let mut names: Vec<String> = entries.into_iter().filter(is_log_file).map(|entry| entry.name).collect();
-    names.sort_unstable();
-
-    let is_dead = |name: &str| {
-        name != manifest::FILE && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))
-    };
-    // After an interrupted segment split, remove the `.swap` parts along with the unfinished `.cleaned` part.
-    let cleaned = names.iter().filter(|name| name.ends_with(".cleaned")).filter_map(|name| base_of(name)).min();
-
-    let mut listing = DirectoryListing::default();
-    for name in names {
-        let is_swap = name.ends_with(".swap");
-        let is_partial_split =
-            is_swap && cleaned.zip(base_of(&name)).is_some_and(|(first_cleaned, base)| base >= first_cleaned);
-        if is_dead(&name) || is_partial_split {
-            listing.leftover_files.push(name);
-        } else if is_swap {
-            listing.swap_files.push(name);
-        } else {
-            listing.kept_files.push(name);
-        }
-    }
-    listing
 }
 
 /// Returns the offset range that the swap files cover. They replace the segments whose base offsets are in this range.

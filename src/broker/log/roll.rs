@@ -22,6 +22,7 @@ use super::leader_epoch::{self, LeaderEpochs};
 use super::log::{ActiveSegment, Log};
 use super::segment::Segment;
 use super::segment_checkpoint::SegmentCheckpoint;
+use super::time_bounds;
 use super::{producer_history, producer_snapshot};
 
 const MIB: u64 = 1 << 20;
@@ -490,6 +491,7 @@ impl Log {
                 self.write_snapshot(self.log_end, durability)?;
             }
             self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, durability)?;
+            time_bounds::file::save(self.file_cache.fs().as_ref(), &self.dir, &self.segments);
         }
 
         self.is_closed = true;

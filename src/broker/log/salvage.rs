@@ -77,6 +77,7 @@ impl ReadOnlyLog {
             }
             manifest.write(fs, dir)?;
             SegmentCheckpoint::remove(fs, dir)?;
+            crate::time_bounds::file::remove(fs, dir)?;
 
             segment.close();
             let install = || {

@@ -39,6 +39,7 @@ use super::fs::{FsyncMode, MappedFile, OpenMode, remove_if_exists};
 use super::index_file::IndexFile;
 use super::offset_index;
 use super::order::OffsetOrderValidator;
+use super::time_bounds::SegmentTimeBounds;
 use super::time_index;
 use super::trust::VerifiedSegmentRanges;
 
@@ -81,6 +82,7 @@ pub(crate) struct Segment {
     file_cache: FileCache,
     offset_index: IndexFile<{ offset_index::ENTRY_LEN }>,
     time_index: IndexFile<{ time_index::ENTRY_LEN }>,
+    pub(crate) time_bounds: SegmentTimeBounds,
     /// The published size of the file.
     size: AtomicU64,
     /// The largest timestamp and the last offset of its batch, if known.
@@ -134,6 +136,7 @@ impl Segment {
             file_cache: file_cache.clone(),
             offset_index: IndexFile::new(file_cache, file(INDEX), is_unindexed),
             time_index: IndexFile::new(file_cache, file(TIME_INDEX), is_unindexed),
+            time_bounds: SegmentTimeBounds::new(),
             size: AtomicU64::new(size),
             max_timestamp: Mutex::new(None),
             map_len: segment_config.map_len,

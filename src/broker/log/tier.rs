@@ -31,6 +31,7 @@ use super::producer_snapshot;
 use super::producer_state::{ProducerStateEntry, ProducerStates};
 use super::retention::largest_timestamp;
 use super::segment::Segment;
+use super::time_bounds::TimeBlock;
 use super::transaction_index::AbortedTxn;
 use super::verification::TxnVerificationGuard;
 
@@ -76,6 +77,8 @@ pub struct ClosedSegment {
     pub aborted: Vec<AbortedTxn>,
     /// The producer state at the end of the segment, encoded as a producer snapshot.
     pub producers: Vec<u8>,
+    /// The time bounds of the segment's offsets, in order.
+    pub time_blocks: Vec<TimeBlock>,
 }
 
 /// What a leader needs to rewrite the transaction markers that were lost with its disk.
@@ -146,7 +149,10 @@ impl SegmentUploadJob {
         segment.verify(from).map_err(failed)?;
         let position = segment.find(from).map_err(failed)?.map_or(segment.size(), |batch| batch.position.into());
         let batches = segment.slice(position, segment.size()).map_err(failed)?;
-        Ok(ClosedSegment { start: from, end, batches, epochs, aborted, producers })
+
+        segment.rebuild_time_bounds(&(from..end), &|| false);
+        let time_blocks = segment.time_bounds.blocks();
+        Ok(ClosedSegment { start: from, end, batches, epochs, aborted, producers, time_blocks })
     }
 }
 

@@ -23,6 +23,7 @@ use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment, SummarySource};
 use super::segment_checkpoint::SegmentCheckpoint;
+use super::time_bounds;
 
 /// A copy of the batches of a segment that survive a truncation.
 struct SegmentPrefixCopy {
@@ -70,6 +71,7 @@ impl Log {
             self.restart(offset, log_start, now)?;
         } else {
             SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
+            time_bounds::file::remove(self.file_cache.fs().as_ref(), &self.dir)?;
             let copy = self.copy_before(offset)?;
             self.truncate_segments(offset, &copy.path, copy.size, now).inspect_err(|_| self.has_failed = true)?;
         }
@@ -199,6 +201,7 @@ impl Log {
         self.prepare_for_write()?;
         self.pending_deletions.free_names(self.file_cache.fs().as_ref())?;
         SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
+        time_bounds::file::remove(self.file_cache.fs().as_ref(), &self.dir)?;
         self.invalidate_manifest()?;
         // A close or a truncation may have left a snapshot at `offset` that no segment is named after.
         for path in producer_snapshot::files(&self.dir, offset) {

@@ -34,6 +34,7 @@ pub mod remote_log;
 pub mod state;
 #[cfg(test)]
 mod tests;
+mod time_bounds;
 pub mod topics;
 
 pub use files::{RemoteSegmentStore, RemoteStorageError};

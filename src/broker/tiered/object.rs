@@ -14,16 +14,19 @@
 //! and positions to the start of the object. The producer state is as of the end of the segment, and the leader epochs
 //! run from the log start offset to the end of the segment. Together, they let an empty replica start its log after the
 //! segment.
+//!
+//! The time index section ends with the segment's time bounds (`time_bounds.rs`).
 
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_log::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use strandline_log::offset_index::{self, OffsetIndex};
 use strandline_log::time_index::{self, TimeIndex};
-use strandline_log::{AbortedTxn, ClosedSegment, transaction_index};
+use strandline_log::{AbortedTxn, ClosedSegment, TimeBlock, transaction_index};
 use strandline_record::batches;
 
 use super::state::RemoteSegment;
+use super::time_bounds;
 
 const MAGIC: &[u8; 8] = b"strandl1";
 /// The length of the footer in bytes.
@@ -53,7 +56,9 @@ impl SegmentUploadPayload {
     /// # Errors
     /// A batch is damaged.
     pub fn new(object: String, closed: &ClosedSegment) -> Result<SegmentUploadPayload, CorruptSegment> {
-        let indexes = SegmentIndexes::build(closed)?;
+        let mut indexes = SegmentIndexes::build(closed)?;
+        let time_blocks = time_bounds::coarsened(&closed.time_blocks, closed.start..closed.end);
+        time_bounds::append_to_index(&time_blocks, &mut indexes.time_index);
         let mut epochs = LeaderEpochs::from_entries(&closed.epochs);
         let tail = encode_tail(closed, &indexes, &epochs);
 
@@ -67,6 +72,7 @@ impl SegmentUploadPayload {
             bytes: closed.batches.len() as u64,
             tail: tail.len() as u64,
             max_timestamp: indexes.max_timestamp,
+            min_timestamp: time_blocks.iter().map(|block| block.bounds.min).min(),
             aborted_from: closed.aborted.iter().map(|txn| txn.first_offset).min(),
             epochs: segment_epochs.map(|entry| (entry.epoch, entry.start_offset)).collect(),
         };
@@ -219,6 +225,11 @@ impl SegmentFooter {
         // An entry holds its batch's last offset, so the batch of the first remaining entry may still be needed.
         let later = index.entries().skip_while(|entry| entry.offset < end - 1).nth(1);
         later.map(|entry| entry.position.into())
+    }
+
+    /// Returns the segment's time bounds. A segment from an earlier release has none.
+    pub(crate) fn time_blocks(&self) -> Vec<TimeBlock> {
+        time_bounds::from_index(&self.time_index)
     }
 
     /// Returns an offset at or before the first record with this or a later timestamp.

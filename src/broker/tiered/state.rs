@@ -31,6 +31,9 @@ pub struct RemoteSegment {
     pub tail: u64,
     /// The largest timestamp.
     pub max_timestamp: Timestamp,
+    /// The smallest timestamp, if the broker that wrote the state knew it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_timestamp: Option<Timestamp>,
     /// The lowest first offset of the aborted transactions that overlap the segment, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub aborted_from: Option<Offset>,

@@ -132,6 +132,7 @@ impl Simulation {
                     bytes,
                     tail: 1,
                     max_timestamp: NOW,
+                    min_timestamp: None,
                     aborted_from: None,
                     epochs: epochs.collect(),
                 })

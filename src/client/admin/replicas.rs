@@ -103,6 +103,7 @@ impl Admin {
             partition_index,
             current_leader_epoch: -1,
             timestamp: LATEST,
+            ..Default::default()
         });
         let topics = vec![ListOffsetsTopic { name: topic.into(), partitions: partitions.collect() }];
         let request = ListOffsetsRequest { replica_id: DEBUGGING_REPLICA_ID, topics, ..Default::default() };

@@ -4,6 +4,7 @@
 //! stale or a coordinator may have moved.
 
 mod groups;
+mod skippable;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -25,6 +26,7 @@ pub use self::groups::{
     CommittedOffset, ConsumerGroupMetadata, PendingOffsets, check_committed, commit, commit_once, commit_request,
     committed, committed_request, group_error, of_current_topics, read_committed, with_commit_advice,
 };
+pub use self::skippable::skippable_offsets;
 use super::connection_errors::{self, EARLY, MISSING};
 use super::network::{MetadataRequestScope, NetworkClient};
 
@@ -310,6 +312,7 @@ pub fn list_offsets_each<'a>(
                 partition_index: partition.partition,
                 current_leader_epoch: epoch,
                 timestamp: *timestamp,
+                ..Default::default()
             });
         }
         on_results(leaderless);

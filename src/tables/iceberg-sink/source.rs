@@ -74,6 +74,14 @@ impl ScanSource for OnePartition {
         self.source.offsets_for_time(partitions, timestamp)
     }
 
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &std::ops::Range<Timestamp>,
+    ) -> std::result::Result<strandline_scan::SkippableOffsets, ScanError> {
+        self.source.skippable_offsets(ranges, times)
+    }
+
     fn open(
         &self,
         range: PartitionOffsetRange,

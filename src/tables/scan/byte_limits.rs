@@ -8,6 +8,7 @@ use arrow_schema::{DataType, Schema};
 use strandline_common::ids::Offset;
 use strandline_record::{BatchError, RecordView, batches};
 
+use super::keys::KeyFilter;
 use super::parallel::PartitionBatchRange;
 use super::rows::MAX_DECOMPRESSED_BYTES;
 use super::selection::SelectedOffsetsByPartition;
@@ -34,15 +35,16 @@ pub(super) struct ByteBudget {
     limits: ByteLimits,
     row_width: usize,
     times: TimeRange,
+    keys: Option<KeyFilter>,
     total_bytes: usize,
     current_partition: Option<i32>,
     partition_bytes: usize,
 }
 
 impl ByteBudget {
-    pub(super) fn new(limits: ByteLimits, schema: &Schema, times: TimeRange) -> ByteBudget {
+    pub(super) fn new(limits: ByteLimits, schema: &Schema, times: TimeRange, keys: Option<KeyFilter>) -> ByteBudget {
         let row_width = schema.fields().iter().map(|field| fixed_width(field.data_type())).sum();
-        ByteBudget { limits, row_width, times, total_bytes: 0, current_partition: None, partition_bytes: 0 }
+        ByteBudget { limits, row_width, times, keys, total_bytes: 0, current_partition: None, partition_bytes: 0 }
     }
 
     pub(super) fn is_total_exceeded(&self) -> bool {
@@ -84,6 +86,9 @@ impl ByteBudget {
                 let record = record?;
                 let is_selected = selected_offsets.is_none_or(|offsets| offsets.binary_search(&record.offset).is_ok());
                 if !is_selected || !chunk.range.contains(&record.offset) || !self.times.contains(record.timestamp) {
+                    continue;
+                }
+                if self.keys.as_ref().is_some_and(|keys| !keys.contains(record.key)) {
                     continue;
                 }
 

@@ -11,6 +11,7 @@ use arrow_schema::SchemaRef;
 use super::ScanError;
 use super::cell_bytes::CellBuffers;
 use super::chunks::ChunkReader;
+use super::keys::KeyFilter;
 use super::outgrown::OutgrownParts;
 use super::parallel::{self, BatchSizeEstimator, ParallelDecodeCapacity, PartitionBatchRange};
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
@@ -36,6 +37,7 @@ pub(super) struct ChunkDecoder {
     /// The Arrow schema of the decoded rows.
     pub(super) schema: SchemaRef,
     times: TimeRange,
+    keys: Option<KeyFilter>,
     selection: Option<SelectedOffsetsByPartition>,
     pub(super) batch_rows: usize,
     /// Whether values are decoded on multiple threads.
@@ -58,6 +60,7 @@ impl ChunkDecoder {
             schema: scan_schema.schema(),
             scan_schema,
             times: scan.times,
+            keys: scan.keys.clone(),
             selection: scan.selection.clone(),
             batch_rows: scan.batch_rows,
             part_bytes: PART_BYTES,
@@ -96,13 +99,7 @@ impl ChunkDecoder {
         let scan_schema = self.scan_schema.clone();
         let selection = self.selection.clone();
         let max_rows = usize::try_from(rows_left).unwrap_or(usize::MAX);
-        // If the schema can be widened, fields of unknown type stay null-typed, so that a value in one counts as a
-        // mismatch.
-        let untyped_fields = if self.may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
-        let mut rows = ArrowRowsBuilder::new(&scan_schema, self.schema.clone(), max_rows, untyped_fields);
-        rows.times = self.times;
-        rows.selection = selection.as_ref();
-        rows.use_buffers(&self.buffers);
+        let mut rows = self.new_builder(&scan_schema, selection.as_ref(), max_rows);
 
         let max_bytes = if chunks.source.is_local() { BATCH_BYTES } else { REMOTE_BYTES };
         let mut sizes = BatchSizeEstimator::default();
@@ -117,9 +114,32 @@ impl ChunkDecoder {
                 chunks.put_back(slice.split_off(&mut capacity, &mut sizes));
             }
             slice.add_to(&mut rows)?;
+
+            // Filters have rejected every record so far. Free their blocks, because stopping would end the scan.
+            if rows.len() == 0 && rows.buffered_bytes() >= max_bytes {
+                rows = self.new_builder(&scan_schema, selection.as_ref(), max_rows);
+            }
         }
         self.buffers.expected_bytes = rows.value_bytes();
         if rows.len() > 0 { rows.finish().map(Some) } else { Ok(None) }
+    }
+
+    /// Creates a builder for [`ChunkDecoder::decode_serially`].
+    fn new_builder<'a>(
+        &self,
+        scan_schema: &'a ScanSchema,
+        selection: Option<&'a SelectedOffsetsByPartition>,
+        max_rows: usize,
+    ) -> ArrowRowsBuilder<'a> {
+        // If the schema can be widened, fields of unknown type stay null-typed, so that a value in one counts as a
+        // mismatch.
+        let untyped_fields = if self.may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
+        let mut rows = ArrowRowsBuilder::new(scan_schema, self.schema.clone(), max_rows, untyped_fields);
+        rows.times = self.times;
+        rows.keys = self.keys.clone();
+        rows.selection = selection;
+        rows.use_buffers(&self.buffers);
+        rows
     }
 
     /// Returns the next decoded part that has rows or an error.
@@ -166,6 +186,7 @@ impl ChunkDecoder {
         let scan_schema = &self.scan_schema;
         let schema = &self.schema;
         let times = self.times;
+        let keys = &self.keys;
         let may_outgrow = self.may_outgrow;
         let is_widening = self.outgrown.is_some();
         let selection = self.selection.as_ref();
@@ -173,6 +194,7 @@ impl ChunkDecoder {
             let untyped_fields = if may_outgrow { UntypedFields::AsNull } else { UntypedFields::AsText };
             let mut rows = ArrowRowsBuilder::new(scan_schema, schema.clone(), usize::MAX, untyped_fields);
             rows.times = times;
+            rows.keys = keys.clone();
             rows.selection = selection;
             part.iter().try_for_each(|slice| slice.clone().add_to(&mut rows))?;
             let rows = rows.finish()?;

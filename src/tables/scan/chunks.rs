@@ -11,13 +11,14 @@ use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
 use super::byte_limits::{ByteBudget, ByteLimits};
+use super::keys::KeyFilter;
 use super::missing::{GapPolicy, LostRange};
 use super::parallel::PartitionBatchRange;
 use super::ranges::open_ranges;
 use super::scan::TopicScan;
 use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, SharedScanSource};
-use super::time_range::TimeRange;
+use super::time_range::{TimeRange, without_skippable};
 use super::{ScanError, monitor};
 
 /// The progress of a reader.
@@ -73,7 +74,10 @@ struct ActivePartitionScan {
 pub(super) struct ChunkReader {
     pub(super) source: SharedScanSource,
     pub(super) options: RangeReadOptions,
+    /// The parts of the scan's ranges that remain to be read.
     pending_ranges: VecDeque<PartitionOffsetRange>,
+    /// The scan's ranges, if `pending_ranges` omits any skippable offsets. Otherwise empty.
+    unskipped_ranges: Vec<PartitionOffsetRange>,
     /// The cursor over all ranges, opened on the first read.
     cursor: Option<Box<dyn PartitionCursor>>,
     current: Option<ActivePartitionScan>,
@@ -82,6 +86,7 @@ pub(super) struct ChunkReader {
     gap_policy: GapPolicy,
     selection: Option<SelectedOffsetsByPartition>,
     times: TimeRange,
+    pub(super) keys: Option<KeyFilter>,
     byte_budget: Option<ByteBudget>,
     /// Whether a byte limit has shortened any range.
     pub(super) has_exceeded_byte_limit: bool,
@@ -96,9 +101,15 @@ pub(super) struct ChunkReader {
 
 impl ChunkReader {
     pub(super) fn new(scan: &TopicScan) -> ChunkReader {
-        let demand = scan.limit.map_or(FetchDemand::All, FetchDemand::Offsets);
+        // With a key filter, the limit does not tell how many offsets must be read.
+        let offset_limit = if scan.keys.is_some() { None } else { scan.limit };
+        let demand = offset_limit.map_or(FetchDemand::All, FetchDemand::Offsets);
+
+        let ranges: Vec<_> = scan.ranges.iter().copied().filter(|range| range.start < range.end).collect();
+        let parts = without_skippable(&ranges, &scan.skippable);
+        let offsets: u64 = parts.iter().map(|part| part.end.abs_diff(part.start)).sum();
         let progress = ScanProgress {
-            total_offsets: scan.offsets(),
+            total_offsets: offsets.min(offset_limit.unwrap_or(u64::MAX)),
             scanned_offsets: AtomicU64::new(0),
             has_gaps: AtomicBool::new(false),
         };
@@ -108,13 +119,15 @@ impl ChunkReader {
         ChunkReader {
             source: scan.source.clone(),
             options: RangeReadOptions { read_committed: scan.read_committed, demand, ..RangeReadOptions::default() },
-            pending_ranges: scan.ranges.iter().copied().filter(|range| range.start < range.end).collect(),
+            unskipped_ranges: if parts == ranges { Vec::new() } else { ranges },
+            pending_ranges: parts.into(),
             cursor: None,
             current: None,
             put_back_chunk: None,
             gap_policy: scan.gap_policy,
             selection: scan.selection.clone(),
             times: scan.times,
+            keys: scan.keys.clone(),
             byte_budget: None,
             has_exceeded_byte_limit: false,
             next_offsets: empty_ranges.map(|range| (range.partition, range.end)).collect(),
@@ -126,7 +139,11 @@ impl ChunkReader {
 
     /// Applies byte limits to a read that has not started, and whose rows have this schema.
     pub(super) fn set_byte_limits(&mut self, limits: ByteLimits, schema: &Schema) {
-        self.byte_budget = Some(ByteBudget::new(limits, schema, self.times));
+        self.byte_budget = Some(ByteBudget::new(limits, schema, self.times, self.keys.clone()));
+        // A limit ends a partition by ending its range, so each partition must have only one.
+        if !self.unskipped_ranges.is_empty() {
+            self.pending_ranges = std::mem::take(&mut self.unskipped_ranges).into();
+        }
 
         // A read of whole partitions keeps the default read-ahead, which fetches from every leader concurrently.
         if limits.per_partition.is_some() {
@@ -151,6 +168,10 @@ impl ChunkReader {
             let next = self.read_chunk();
             match next {
                 Err(ScanError::Gone { log_start, .. }) if self.skip_gap(log_start) => {}
+                Ok(None) => {
+                    self.next_offsets.extend(self.unskipped_ranges.drain(..).map(|range| (range.partition, range.end)));
+                    return Ok(None);
+                }
                 next => return next,
             }
         }

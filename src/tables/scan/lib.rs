@@ -13,6 +13,7 @@
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
 //! | `reader`, `chunks`, `chunk_decoder`, `parallel` | the scan's reader ([`ScanReader`]): reading record batches, and decoding them in parallel |
 //! | `time_range` | filtering by time in a log with out-of-order timestamps ([`TimeRange`]) |
+//! | `keys` | filtering by key before values are decoded ([`KeyFilter`]) |
 //! | `ends` | the offsets of the first and last rows |
 //! | `cap` | a row cap divided fairly among partitions ([`CappedScan`]) |
 //! | `byte_limits` | ending a read at a size, in total and per partition ([`ByteLimits`]) |
@@ -71,6 +72,7 @@ mod headers;
 pub mod index;
 mod infer;
 mod json_keys;
+mod keys;
 mod last_records;
 mod missing;
 mod monitor;
@@ -109,6 +111,7 @@ pub use error::{ArrowProduceError, ScanError};
 pub use fetch::KafkaFetchSource;
 pub use follow::TopicTailReader;
 pub use headers::HeaderColumn;
+pub use keys::{DistinctKeys, KeyFilter};
 pub use last_records::LatestByKeySearch;
 pub use missing::{ExpiredTimeRange, GapPolicy, LostRange, without_old_expiries};
 pub use monitor::{OffsetProgress, ScanMonitor, cancelled};
@@ -129,7 +132,7 @@ pub use send::ArrowTableProducer;
 pub use source::{LocalLogSource, OpenedLocalLog, PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource};
 pub use stored::stored_schemas;
 pub use strandline_codecs::catalog::{ColumnForm, ValueSchemas};
-pub use time_range::TimeRange;
+pub use time_range::{SkippableOffsets, TimeRange};
 
 #[cfg(test)]
 mod tests;

@@ -177,6 +177,7 @@ fn decode(
 ) -> Result<DecodedArrowRows, ScanError> {
     let mut rows = ArrowRowsBuilder::new(scan_schema, scan_schema.schema(), usize::MAX, UntypedFields::AsNull);
     rows.times = scan.times;
+    rows.keys = scan.keys.clone();
     slices.into_iter().try_for_each(|slice| slice.add_to(&mut rows))?;
     let mut rows = rows.finish()?;
     rows.batch = crate::column::compacted(rows.batch)?;

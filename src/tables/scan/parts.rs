@@ -10,12 +10,13 @@ use std::sync::Arc;
 use strandline_common::ids::Uuid;
 
 use super::ScanError;
+use super::keys::KeyFilter;
 use super::missing::GapPolicy;
 use super::scan::TopicScan;
 use super::schema::{ScanColumn, ScanSchema};
 use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionOffsetRange, SharedScanSource};
-use super::time_range::TimeRange;
+use super::time_range::{SkippableOffsets, TimeRange};
 
 /// A scan without its source.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +39,10 @@ pub struct TopicScanSpec {
     pub times: TimeRange,
     /// If set, only these offsets are read.
     pub selection: Option<SelectedOffsetsByPartition>,
+    /// Offsets that have no record in `times`.
+    pub skippable: Arc<SkippableOffsets>,
+    /// If set, only records with these keys are read.
+    pub keys: Option<KeyFilter>,
 }
 
 impl TopicScan {
@@ -53,6 +58,8 @@ impl TopicScan {
             read_committed: self.read_committed,
             times: self.times,
             selection: self.selection.clone(),
+            skippable: self.skippable.clone(),
+            keys: self.keys.clone(),
         }
     }
 
@@ -71,6 +78,8 @@ impl TopicScan {
             read_committed,
             times,
             selection,
+            skippable,
+            keys,
         } = parts;
 
         scan_schema.check()?;
@@ -100,7 +109,8 @@ impl TopicScan {
             read_committed,
             times,
             selection,
-            may_lack_rows: false,
+            skippable,
+            keys,
             gap_policy: GapPolicy::default(),
             initial_logs: Arc::default(),
         })

@@ -184,7 +184,7 @@ impl TopicScan {
             return Ok(ScanCount { records: rows.min(self.limit.unwrap_or(u64::MAX)), lost: Vec::new() });
         }
         let mut count = 0;
-        if self.selection.is_some() {
+        if self.selection.is_some() || self.keys.is_some() {
             let mut reader = self.with_shape(ScanSchema::from_columns(&[]))?.reader();
             while let Some(batch) = reader.next_batch()? {
                 count += batch.num_rows() as u64;
@@ -400,8 +400,9 @@ impl ScanReader {
             failed => {
                 self.deferred_error = failed;
                 // Compact remote batches: views keep whole fetch responses on the heap, whereas mapped segments cost no
-                // heap memory.
-                let batch = if self.chunks.source.is_local() { batch } else { compacted(batch)? };
+                // heap memory. A few keys' rows would likewise keep all decompressed batches.
+                let is_cheap = self.chunks.source.is_local() && self.chunks.keys.is_none();
+                let batch = if is_cheap { batch } else { compacted(batch)? };
                 Ok(Some(ReadyRows { batch, positions, returned_rows: 0 }))
             }
         }

@@ -62,7 +62,18 @@ impl ColumnRequest {
         !self.key.format.is_primitive() || !self.value.format.is_primitive()
     }
 
-    /// Determines the columns of `scan`, whose keys and values must not be decoded into fields yet.
+    /// Determines the type of the key column ahead of [`ColumnRequest::resolve`], which then keeps it. A key filter needs
+    /// that type, and must be in place before any value is sampled.
+    ///
+    /// # Errors
+    /// Any error from reading records or looking up schemas.
+    pub fn resolve_key(&mut self, scan: &TopicScan) -> Result<TopicScan, ScanError> {
+        let scan_schema = self.with_key_type(scan)?;
+        self.key = PayloadDecoding { format: ReadFormat::Primitive(scan_schema.key), schemas: None };
+        scan.with_shape(scan_schema)
+    }
+
+    /// Determines the columns of `scan`, whose values must not be decoded into fields yet.
     ///
     /// # Errors
     /// [`ScanError::Invalid`] for an unknown column, and any error from reading records or looking up schemas.

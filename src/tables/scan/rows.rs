@@ -23,6 +23,7 @@ use super::declared_types;
 use super::decode_failures::{DecodeFailures, DecodeWarnings};
 use super::headers::{HeaderValueBuilder, HeadersBuilder};
 use super::json_keys::JsonKeyColumnBuilder;
+use super::keys::KeyFilter;
 use super::row_positions::{PartitionRun, RowPositions};
 use super::schema::{DecodeErrorPolicy, ProjectedValueFields, ScanColumn, ScanSchema, SchemaOrigin, UntypedFields};
 use super::selection::SelectedOffsetsByPartition;
@@ -70,6 +71,8 @@ pub(super) struct ArrowRowsBuilder<'a> {
     max_rows: usize,
     /// The timestamp filter that [`ArrowRowsBuilder::add_chunk`] applies.
     pub(super) times: TimeRange,
+    /// The key filter that [`ArrowRowsBuilder::add_chunk`] applies.
+    pub(super) keys: Option<KeyFilter>,
     /// The offset filter. `None` selects every offset.
     pub(super) selection: Option<&'a SelectedOffsetsByPartition>,
     /// The selected offsets that remain in the current chunk.
@@ -195,6 +198,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             block_bytes: 0,
             max_rows,
             times: TimeRange::default(),
+            keys: None,
             selection: None,
             selected_offsets: None,
         }
@@ -342,7 +346,11 @@ impl<'a> ArrowRowsBuilder<'a> {
                     continue;
                 }
             }
-            if !range.contains(&record.offset) || !self.times.contains(record.timestamp) {
+            if record.offset >= range.end {
+                break;
+            }
+            let has_other_key = self.keys.as_ref().is_some_and(|keys| !keys.contains(record.key));
+            if has_other_key || record.offset < range.start || !self.times.contains(record.timestamp) {
                 continue;
             }
             if self.offsets.len() >= self.max_rows {

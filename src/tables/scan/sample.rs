@@ -21,6 +21,9 @@ use crate::source::PartitionOffsetRange;
 /// The maximum size of a cached sample, in bytes.
 const MAX_SAMPLE_BYTES: usize = 8 << 20;
 
+/// How many times more offsets are sampled if a key filter rejects most of them.
+const KEYED_SAMPLE_FACTOR: u64 = 16;
+
 /// Passes the keys or values of a set of records to a visitor, like [`TopicScan::for_each_payload`].
 pub(crate) type Payloads<'a> = &'a dyn Fn(ColumnForm, SampleVisitor<'_>) -> Result<(), ScanError>;
 
@@ -37,6 +40,7 @@ impl TopicScan {
         if self.limit.is_some_and(|limit| limit <= rows) {
             return self.clone();
         }
+        let rows = if self.keys.is_some() { rows.saturating_mul(KEYED_SAMPLE_FACTOR) } else { rows };
         let non_empty: Vec<_> = self.ranges.iter().copied().filter(|range| range.start < range.end).collect();
         // Sample at least 30 offsets per partition, because a partition may end in transaction markers.
         let offsets_per_partition = (rows / non_empty.len().max(1) as u64).max(30);

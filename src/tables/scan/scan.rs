@@ -13,12 +13,13 @@ use strandline_common::ids::{Offset, Timestamp};
 use strandline_common::units;
 
 use super::ScanError;
+use super::keys::KeyFilter;
 use super::missing::GapPolicy;
 use super::parts::TopicScanSpec;
 use super::schema::ScanSchema;
 use super::selection::SelectedOffsetsByPartition;
 use super::source::{PartitionOffsetRange, SharedScanSource};
-use super::time_range::{TimeRange, find_late_records};
+use super::time_range::{SkippableOffsets, TimeRange, find_late_records, find_skippable, without_skippable};
 
 /// The default maximum number of rows per record batch.
 pub const BATCH_ROWS: usize = 1 << 16;
@@ -100,8 +101,10 @@ pub struct TopicScan {
     pub(super) times: TimeRange,
     /// If set, only these offsets are read.
     pub(super) selection: Option<SelectedOffsetsByPartition>,
-    /// Whether records within the time range may exist past the end offsets.
-    pub(super) may_lack_rows: bool,
+    /// Offsets that have no record in `times`, and that readers therefore skip.
+    pub(super) skippable: Arc<SkippableOffsets>,
+    /// If set, only records with these keys are read.
+    pub(super) keys: Option<KeyFilter>,
     pub(super) gap_policy: GapPolicy,
     /// See [`TopicScan::initial_logs`].
     pub(super) initial_logs: Arc<[PartitionOffsetRange]>,
@@ -114,16 +117,6 @@ impl TopicScan {
     /// [`ScanError::Invalid`] if a partition does not exist or the columns conflict. Also fails if reading from the
     /// source fails.
     pub fn new(source: SharedScanSource, options: ScanOptions) -> Result<TopicScan, ScanError> {
-        let to_end = false;
-        TopicScan::searching(source, options, to_end)
-    }
-
-    /// Like [`TopicScan::new`]. If `to_end` is set and the scan has an end time, even a remote topic is searched to its
-    /// end for out-of-order records. Otherwise that search is bounded: see [`TopicScan::may_lack_rows`].
-    ///
-    /// # Errors
-    /// The errors of [`TopicScan::new`].
-    pub fn searching(source: SharedScanSource, options: ScanOptions, to_end: bool) -> Result<TopicScan, ScanError> {
         let ScanOptions { start, end, partitions, scan_schema, batch_rows, limit, read_committed } = options;
         scan_schema.check()?;
         if batch_rows == 0 {
@@ -151,11 +144,13 @@ impl TopicScan {
             rests.push(PartitionOffsetRange { start: start.max(end), ..*bound });
         }
 
-        let mut may_lack_rows = false;
+        let from_start = ranges.iter().zip(&bounds).map(|(range, log)| PartitionOffsetRange { end: log.end, ..*range });
+        let skippable = find_skippable(&source, &from_start.collect::<Vec<_>>(), times)?;
         if times.end.is_some() {
-            let late = find_late_records(&source, times, &rests, to_end)?;
-            ranges.iter_mut().zip(late.ends).for_each(|(range, end)| range.end = end);
-            may_lack_rows = late.is_partial;
+            let late_ends = find_late_records(&source, times, &without_skippable(&rests, &skippable))?;
+            for (range, rest) in ranges.iter_mut().zip(&rests) {
+                range.end = late_ends.get(&range.partition).copied().unwrap_or(rest.start);
+            }
         }
         ranges.iter_mut().for_each(|range| range.start = range.start.min(range.end));
         Ok(TopicScan {
@@ -167,15 +162,11 @@ impl TopicScan {
             read_committed,
             times,
             selection: None,
-            may_lack_rows,
+            skippable: Arc::new(skippable),
+            keys: None,
             gap_policy: GapPolicy::default(),
             initial_logs: bounds.into(),
         })
-    }
-
-    /// Returns whether records before the end time may be missing, because a remote topic was not searched to its end.
-    pub fn may_lack_rows(&self) -> bool {
-        self.may_lack_rows
     }
 
     /// Returns the topic.
@@ -245,7 +236,9 @@ impl TopicScan {
     /// The errors of [`TopicScan::count`].
     pub fn offsets_without_rows(&self) -> Result<u64, ScanError> {
         let times = TimeRange { start: None, end: None };
-        let rows = TopicScan { limit: None, selection: None, times, ..self.clone() }.count()?;
+        let rows =
+            TopicScan { limit: None, selection: None, times, skippable: Arc::default(), keys: None, ..self.clone() }
+                .count()?;
         let offsets: u64 = self.ranges.iter().map(|range| range.end.abs_diff(range.start)).sum();
         Ok(offsets.saturating_sub(rows))
     }
@@ -266,13 +259,17 @@ impl TopicScan {
     }
 
     /// Returns a scan that includes all rows before `timestamp`, and skips later rows where possible.
-    pub fn mostly_before(&self, timestamp: Timestamp) -> TopicScan {
+    ///
+    /// # Errors
+    /// Fails if the source's lookup of time bounds fails.
+    pub fn mostly_before(&self, timestamp: Timestamp) -> Result<TopicScan, ScanError> {
         // A reader expects every selected row, and would report the filtered rows as missing.
-        if self.selection.is_some() {
-            return self.clone();
+        if self.selection.is_some() || self.times.end.is_some_and(|end| end <= timestamp) {
+            return Ok(self.clone());
         }
-        let end = Some(self.times.end.map_or(timestamp, |end| end.min(timestamp)));
-        TopicScan { times: TimeRange { end, ..self.times }, ..self.clone() }
+        let times = TimeRange { end: Some(timestamp), ..self.times };
+        let skippable = Arc::new(find_skippable(&self.source, &self.ranges, times)?);
+        Ok(TopicScan { times, skippable, ..self.clone() })
     }
 }
 

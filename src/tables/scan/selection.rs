@@ -37,15 +37,15 @@ impl TopicScan {
     /// Returns a copy of the scan that reads only the offsets in `selection`. `before` is the time cutoff that was used
     /// to make the selection, if any.
     pub fn with_selection(&self, selection: SelectedOffsetsByPartition, before: Option<Timestamp>) -> TopicScan {
-        // The selected records are already within the time range. The end is kept to record that later records were
+        // The selected records already match the time range and the keys. The end is kept to record that later records were
         // excluded.
         let times = TimeRange { start: None, end: before.or(self.times.end) };
-        TopicScan { selection: Some(selection), times, ..self.clone() }
+        TopicScan { selection: Some(selection), times, keys: None, ..self.clone() }
     }
 
     /// Returns the scan's row count, ignoring its limit, if the selection alone determines that count.
     pub(super) fn selected_rows(&self) -> Option<u64> {
-        if self.times.start.is_some() {
+        if self.times.start.is_some() || self.keys.is_some() {
             return None;
         }
         let selection = self.selection.as_ref()?;

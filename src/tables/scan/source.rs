@@ -7,14 +7,15 @@ use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
-use strandline_log::{LogReader, ReadError, ReadOnlyDataDir, ReadOnlyLog, StorageError};
+use strandline_log::{LogReader, ReadError, ReadOnlyDataDir, ReadOnlyLog, SkipSearch, StorageError};
 use strandline_network::scheduler::FetchDemand;
 
-use super::{KafkaFetchSource, ScanError};
+use super::{KafkaFetchSource, ScanError, SkippableOffsets};
 
 /// The size of the chunks that a cursor over a log returns, in bytes.
 pub const CHUNK_BYTES: usize = 8 << 20;
@@ -105,6 +106,16 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
     /// # Errors
     /// Fails if the log or the cluster cannot be read.
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError>;
+
+    /// Returns offsets within `ranges` that are known to have no record in `times`. Each partition may have one range.
+    ///
+    /// # Errors
+    /// Fails if the log or the cluster cannot be read.
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> Result<SkippableOffsets, ScanError>;
 
     /// Opens a cursor over `range`. Batches are not split, so the first chunk may begin before `range.start`.
     ///
@@ -267,9 +278,23 @@ impl ScanSource for LocalLogSource {
         Ok(offsets)
     }
 
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> Result<SkippableOffsets, ScanError> {
+        let mut skippable = SkippableOffsets::new();
+        for range in ranges {
+            let mut search = SkipSearch::new(range.start..range.end, times.clone());
+            self.local_partition(range.partition)?.reader.find_skippable(&mut search, &|| false);
+            skippable.insert(range.partition, search.skippable);
+        }
+        Ok(skippable)
+    }
+
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {
         let LocalPartition { reader, end } = self.local_partition(range.partition)?.clone();
-        let local = LocalPartition { reader: reader.prefetching_until(range.end), end };
+        let local = LocalPartition { reader: reader.stopping_at(range.end), end };
         let cursor = LogCursor { topic_partition: self.topic_partition(range.partition), local, range, read_committed };
         Ok(Box::new(cursor))
     }

@@ -1,26 +1,26 @@
 //! Filters a scan's rows by timestamp.
 //!
 //! A log is not sorted by time. The time index finds the first record at or after a given time, so no matching row
-//! precedes the start offset. However, an out-of-order record can appear anywhere after the end offset, and a batch
-//! header stores only the maximum timestamp. The rest of the log is therefore searched once, when the scan is created,
-//! and the scan is extended to the last record in the time range. For a remote topic, that search has a byte limit by
-//! default. Readers filter out the records that fall outside the time range.
+//! precedes the start offset. However, an out-of-order record can appear anywhere after the end offset. The rest of the
+//! log is therefore searched once, when the scan is created, and the scan is extended to the last record in the time
+//! range. Readers filter out the records that fall outside the time range.
+//!
+//! Both the search and the readers skip the offsets that the log's time bounds rule out. Apache Kafka keeps no such
+//! bounds, so its log is read to the end.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_log::DECOMPRESSED_LIMIT;
-use strandline_network::scheduler::FetchDemand;
 use strandline_record::{Batch, BatchError, TimestampType, batches};
 
 use super::ScanError;
 use super::ranges::open_ranges;
 use super::source::{PartitionOffsetRange, RangeReadOptions, SharedScanSource};
 
-/// The default byte limit when searching a remote topic for out-of-order records.
-const REMOTE_BYTES: usize = 16 << 20;
-/// The extra bytes allowed for finishing the partition in which `REMOTE_BYTES` is reached.
-const GRACE_BYTES: usize = 8 << 20;
+/// For each partition, ascending offset ranges that are known to have no record in a time range.
+pub type SkippableOffsets = BTreeMap<i32, Vec<Range<Offset>>>;
 
 /// A half-open range of record timestamps. If either bound is set, records without a timestamp are excluded.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -58,7 +58,8 @@ impl TimeRange {
     pub(super) fn find_matches(&self, batch: &Batch<'_>, range: &Range<Offset>) -> Result<MatchingRecords, BatchError> {
         let mut count = 0;
         let mut last = None;
-        if batch.is_control() || self.excludes(batch) {
+        let is_outside = batch.next_offset() <= range.start || batch.base_offset() >= range.end;
+        if is_outside || batch.is_control() || self.excludes(batch) {
             return Ok(MatchingRecords { count, last_offset: last });
         }
 
@@ -79,51 +80,65 @@ pub(super) struct MatchingRecords {
     last_offset: Option<Offset>,
 }
 
-/// The result of a search for out-of-order records.
-pub(super) struct LateRecords {
-    /// For each searched range, the offset after its last record in the time range, or the range's start if there is
-    /// none.
-    pub(super) ends: Vec<Offset>,
-    /// Whether the byte limit left records unsearched.
-    pub(super) is_partial: bool,
+/// Asks the source which offsets of `ranges` have no record in `times`.
+///
+/// Without an end time, nothing is skippable: the time index and the batch headers already rule out earlier records.
+pub(super) fn find_skippable(
+    source: &SharedScanSource,
+    ranges: &[PartitionOffsetRange],
+    times: TimeRange,
+) -> Result<SkippableOffsets, ScanError> {
+    let non_empty: Vec<_> = ranges.iter().copied().filter(|range| range.start < range.end).collect();
+    match times.end {
+        Some(end) if !non_empty.is_empty() => {
+            source.skippable_offsets(&non_empty, &(times.start.unwrap_or(Timestamp::MIN)..end))
+        }
+        _ => Ok(SkippableOffsets::new()),
+    }
 }
 
-/// Searches `later_ranges`, the offset ranges after a scan's end, for records within `times`. With `to_end`, a remote
-/// search has no byte limit.
+/// Returns the non-empty parts of `ranges` that are not skippable, in order.
+pub(super) fn without_skippable(
+    ranges: &[PartitionOffsetRange],
+    skippable: &SkippableOffsets,
+) -> Vec<PartitionOffsetRange> {
+    let mut parts = Vec::new();
+    for range in ranges {
+        let mut start = range.start;
+        for skipped in skippable.get(&range.partition).into_iter().flatten().filter(|skipped| !skipped.is_empty()) {
+            let end = skipped.start.min(range.end);
+            if start < end {
+                parts.push(PartitionOffsetRange { start, end, ..*range });
+            }
+            start = start.max(skipped.end);
+        }
+
+        if start < range.end {
+            parts.push(PartitionOffsetRange { start, ..*range });
+        }
+    }
+    parts
+}
+
+/// Searches `ranges`, and returns the offset after each partition's last record within `times`.
 pub(super) fn find_late_records(
     source: &SharedScanSource,
     times: TimeRange,
-    later_ranges: &[PartitionOffsetRange],
-    to_end: bool,
-) -> Result<LateRecords, ScanError> {
-    let limit = if to_end || source.is_local() { usize::MAX } else { REMOTE_BYTES };
-    // For each range, the offset after its last match. It stays at the start of a range without matches.
-    let mut ends: Vec<Offset> = later_ranges.iter().map(|range| range.start).collect();
-    let unsearched: Vec<_> = later_ranges.iter().copied().filter(|range| range.start < range.end).collect();
-    let options = RangeReadOptions { demand: FetchDemand::Bytes(limit), ..RangeReadOptions::default() };
-    let mut cursor = open_ranges(source, &unsearched, options)?;
+    ranges: &[PartitionOffsetRange],
+) -> Result<BTreeMap<i32, Offset>, ScanError> {
+    let mut ends = BTreeMap::new();
+    let mut cursor = open_ranges(source, ranges, RangeReadOptions::default())?;
 
-    let mut bytes = 0;
-    for (index, range) in later_ranges.iter().enumerate().filter(|(_, range)| range.start < range.end) {
-        if bytes >= limit {
-            return Ok(LateRecords { ends, is_partial: true });
-        }
+    for range in ranges {
         let corrupt =
             |cause| ScanError::Batch { partition: TopicPartition::new(source.topic(), range.partition), source: cause };
         while let Some(chunk) = cursor.next()? {
             for batch in batches(&chunk.batches) {
-                let batch = batch.map_err(corrupt)?;
-                if let Some(last) = times.find_matches(&batch, &(range.start..range.end)).map_err(corrupt)?.last_offset
-                {
-                    ends[index] = last + 1;
-                }
-                // Counting by batch makes the result independent of the fetch sizes.
-                bytes += batch.size_in_bytes();
-                if bytes >= limit.saturating_add(GRACE_BYTES) && batch.next_offset() < range.end {
-                    return Ok(LateRecords { ends, is_partial: true });
-                }
+                let matches =
+                    times.find_matches(&batch.map_err(corrupt)?, &(range.start..range.end)).map_err(corrupt)?;
+                ends.extend(matches.last_offset.map(|last| (range.partition, last + 1)));
             }
         }
     }
-    Ok(LateRecords { ends, is_partial: false })
+    Ok(ends)
 }

@@ -64,9 +64,6 @@ pub(super) struct ScanTopic {
     /// End position (exclusive), in the same formats as --start
     #[arg(long, value_name = "WHERE", default_value = "latest")]
     end: String,
-    /// If --end is a time, search to the end of a remote topic for out-of-order records
-    #[arg(long)]
-    read_to_end: bool,
     /// Read only these partitions
     #[arg(short = 'p', long, value_name = "N,..", value_delimiter = ',')]
     partitions: Option<Vec<i32>>,
@@ -326,7 +323,7 @@ impl ScanTopic {
         let scan_schema = options.scan_schema.clone();
         let start = options.start.clone();
         let end = options.end.clone();
-        let scan = TopicScan::searching(source, options, self.read_to_end)?.with_gap_policy(GapPolicy::Skip);
+        let scan = TopicScan::new(source, options)?.with_gap_policy(GapPolicy::Skip);
 
         for expired in filter_expiries(scan.expired_time_ranges(scan.initial_logs())?)? {
             eprintln!("strandline: {expired}");
@@ -398,12 +395,6 @@ impl ScanTopic {
             if log_end < end {
                 eprintln!("strandline: rows may be missing: --end is {end}, but the topic ends at offset {log_end}");
             }
-        }
-
-        if scan.may_lack_rows() {
-            eprintln!(
-                "strandline: rows may be missing if timestamps are not sorted: pass --read-to-end to include them"
-            );
         }
     }
 }

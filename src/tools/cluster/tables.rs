@@ -7,6 +7,7 @@
 //! up to the high watermark that this leader had reported.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -16,10 +17,13 @@ use strandline_client::ClientError;
 use strandline_common::clock::SharedClock;
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::broker as key;
+use strandline_log::SkipSearch;
 use strandline_network::connection_errors::{self, EARLY};
 use strandline_protocol::ErrorCode;
 use strandline_scan::source::{CHUNK_BYTES, LocalPartition, SharedScanSource, last_batch_end};
-use strandline_scan::{LocalLogSource, PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanError, ScanSource};
+use strandline_scan::{
+    LocalLogSource, PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanError, ScanSource, SkippableOffsets,
+};
 use tokio::runtime::Handle;
 
 use crate::LocalCluster;
@@ -349,6 +353,23 @@ impl ScanSource for EmbeddedSource {
             offsets.extend(self.offset_for_time(index, timestamp)?.map(|offset| (index, offset)));
         }
         Ok(offsets)
+    }
+
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> Result<SkippableOffsets, ScanError> {
+        let mut skippable = SkippableOffsets::new();
+        for range in ranges {
+            let from_leader = async |leader: PartitionOffsets| {
+                let search = SkipSearch::new(range.start..range.end, times.clone());
+                let found = leader.skippable_offsets(search, leader.default_deadline()).await;
+                Ok(SkippableOffsets::from([(range.partition, found)]))
+            };
+            skippable.extend(self.read(range.partition, from_leader, |log| log.skippable_offsets(&[*range], times))?);
+        }
+        Ok(skippable)
     }
 
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {

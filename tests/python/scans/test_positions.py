@@ -62,7 +62,7 @@ def test_time_range_scan_returns_exactly_matching_rows(
     assert len(scan.tail(4)) == len(scan.head(4)) == 4
 
 
-def test_read_to_end_searches_entire_large_remote_topic(
+def test_a_large_remote_topic_is_searched_to_its_end(
     cluster: sl.Cluster, client: sl.Client, new_topic: Callable[..., sl.Topic]
 ) -> None:
     topic = new_topic(retention_ms=-1)
@@ -70,10 +70,7 @@ def test_read_to_end_searches_entire_large_remote_topic(
         for number in [1, *[5] * 60, 1]:
             producer.send(topic.name, bytes(500_000), timestamp=day(number))
     remote = client.topic(topic.name)
-    with pytest.warns(UserWarning, match="may be missing.*read_to_end=True"):
-        assert remote.scan(day(1), day(2)).count() == 1
-    assert remote.scan(day(1), day(2), read_to_end=True).count() == topic.scan(day(1), day(2)).count() == 2
-    assert remote.scan(day(1), day(2), strict=True).count() == 2
+    assert remote.scan(day(1), day(2)).count() == topic.scan(day(1), day(2)).count() == 2
     topic.delete()
 
 

@@ -16,6 +16,7 @@ use strandline_scan::{ColumnRequest, GapPolicy, KafkaFetchSource, ResolvedColumn
 
 use super::bounds::Bounds;
 use super::decoding::DecodingArguments;
+use super::keys::with_keys;
 use crate::group::GroupOffsets;
 use crate::origin::TopicOrigin;
 use crate::position::Resumed;
@@ -27,6 +28,7 @@ pub struct ScanArguments<'a, 'py> {
     pub start: Option<&'a Bound<'py, PyAny>>,
     pub end: Option<&'a Bound<'py, PyAny>>,
     pub partitions: Option<Vec<i32>>,
+    pub keys: Option<&'a Bound<'py, PyAny>>,
     pub columns: Option<&'a Bound<'py, PyAny>>,
     pub key: Option<&'a Bound<'py, PyString>>,
     pub key_schema: Option<&'a Bound<'py, PyAny>>,
@@ -39,7 +41,6 @@ pub struct ScanArguments<'a, 'py> {
     pub limit: Option<u64>,
     pub isolation: &'a str,
     pub headers: bool,
-    pub read_to_end: bool,
     pub tombstones: Option<String>,
     pub strict: bool,
     pub check_crcs: bool,
@@ -100,20 +101,13 @@ pub(crate) fn resolve_scan<'py>(
         },
         None => resolve_offsets(py, origin, topic, options, &given)?,
     };
+    let (request, scan) = filter_keys(py, request, scan, given.keys)?;
     let scan = bounds.share_limit(py, scan, given.limit)?;
     let ResolvedColumns { scan, lacks_fields, columns, warnings } = resolve_columns(py, request, scan)?;
 
     bounds.check(py, origin, &scan, &given)?;
     source::warn(py, &[past_end_warnings, warnings].concat())?;
     source::warn(py, &parse_dates::warnings(&scan, bounds.base.is_some()))?;
-    if scan.may_lack_rows() {
-        let message = format!(
-            "rows of topic {topic} may be missing: if its timestamps are not sorted, records before the time `end` \
-             may be anywhere, and the topic is too large to search by default; pass read_to_end=True to read the \
-             whole topic"
-        );
-        source::warn(py, &[message])?;
-    }
 
     let Bounds { start_group, member_offsets, .. } = bounds;
     Ok(ResolvedScan {
@@ -138,12 +132,23 @@ fn resolve_offsets(
     let source = open(py, origin, topic)?;
     let source = if given.check_crcs { source } else { source.without_crc_checks().unwrap_or(source) };
 
-    let read_to_end = given.read_to_end || given.strict || origin.shares_directory();
-    let mut resumed = work::run(py, move || position::resumed(&source, options, read_to_end))?;
+    let mut resumed = work::run(py, move || position::resumed(&source, options))?;
     if !given.strict && !given.for_job {
         resumed.scan = resumed.scan.with_gap_policy(GapPolicy::Skip);
     }
     Ok(resumed)
+}
+
+/// Applies the `keys` argument, which requires resolving the key column first.
+fn filter_keys(
+    py: Python<'_>,
+    mut request: ColumnRequest,
+    scan: TopicScan,
+    keys: Option<&Bound<'_, PyAny>>,
+) -> PyResult<(ColumnRequest, TopicScan)> {
+    let Some(keys) = keys else { return Ok((request, scan)) };
+    let (scan, request) = work::run(py, move || Ok((request.resolve_key(&scan)?, request)))?;
+    Ok((request, with_keys(py, &scan, keys)?))
 }
 
 fn is_read_committed(isolation_level: &str) -> PyResult<bool> {

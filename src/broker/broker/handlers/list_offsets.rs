@@ -22,17 +22,21 @@
 //!
 //! Object store lookups are limited by the request's timeout (since version 10), or otherwise by
 //! `remote.list.offsets.request.timeout.ms`. Partitions whose lookup is still pending then get REQUEST_TIMED_OUT.
+//!
+//! Extension: for a `time_range_scan`, the response also lists offsets that the scan can skip. The list is never wrong,
+//! but it is incomplete if the time bounds cannot be read or rebuilt within half of the timeout.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use strandline_common::ids::{LeaderEpoch, Offset};
 use strandline_config::broker as key;
-use strandline_log::TimestampAndOffset;
+use strandline_log::{SkipSearch, TimestampAndOffset};
 use strandline_protocol::ErrorCode;
 use strandline_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
-    ListOffsetsTopicResponse,
+    ListOffsetsTopicResponse, SkippableOffsets, TimeRangeScan,
 };
 use strandline_replica::Partition;
 
@@ -44,6 +48,8 @@ use crate::{FetchIsolation, OffsetLookupError, PartitionOffsets, TimestampLookup
 const DEBUGGING: i32 = -2;
 /// The number of partitions that are looked up concurrently when there is an object store, whose requests are slow.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
+/// The maximum number of skippable ranges per partition. The longest are kept.
+const MAX_SKIPPABLE_RANGES: usize = 1024;
 
 const LATEST: i64 = -1;
 const EARLIEST: i64 = -2;
@@ -59,6 +65,8 @@ struct LookupParams {
     isolation: FetchIsolation,
     requires_leader: bool,
     deadline: Duration,
+    /// The deadline for finding skippable offsets, which leaves time to respond before the client gives up.
+    skip_deadline: Duration,
 }
 
 pub(super) async fn handle(
@@ -75,11 +83,14 @@ pub(super) async fn handle(
         1.. => request.timeout_ms.into(),
         _ => partitions.node.values().get(key::REMOTE_LIST_OFFSETS_REQUEST_TIMEOUT_MS),
     };
+    let timeout = Duration::from_millis(timeout_ms.unsigned_abs());
+    let now = partitions.node.socket_clock.monotonic();
     let params = LookupParams {
         version: context.version,
         isolation,
         requires_leader: request.replica_id != DEBUGGING,
-        deadline: partitions.node.socket_clock.monotonic() + Duration::from_millis(timeout_ms.unsigned_abs()),
+        deadline: now + timeout,
+        skip_deadline: now + timeout / 2,
     };
 
     // Only object store lookups are slow enough to benefit from concurrency.
@@ -124,7 +135,34 @@ async fn answer(
         Err(OffsetLookupError::Unavailable(code)) => response.error_code = code,
         Err(OffsetLookupError::Read(error)) => response.error_code = read_error_code(error),
     }
+
+    if response.error_code == ErrorCode::NONE {
+        response.skippable = skippable(partitions, topic, requested, params.skip_deadline).await;
+    }
     response
+}
+
+/// Returns the offsets that the request's `time_range_scan` can skip.
+async fn skippable(
+    partitions: &LocalPartitions,
+    topic: &str,
+    requested: &ListOffsetsPartition,
+    deadline: Duration,
+) -> Vec<SkippableOffsets> {
+    let TimeRangeScan { start_offset, end_offset, start_timestamp, end_timestamp } = requested.time_range_scan;
+    if start_offset >= end_offset {
+        return Vec::new();
+    }
+    let Ok(leader) = PartitionOffsets::of_leader(partitions, topic, requested.partition_index).await else {
+        return Vec::new();
+    };
+
+    let search = SkipSearch::new(start_offset..end_offset, start_timestamp..end_timestamp);
+    let mut ranges = leader.skippable_offsets(search, deadline).await;
+    ranges.sort_by_key(|range| Reverse(range.end - range.start));
+    ranges.truncate(MAX_SKIPPABLE_RANGES);
+    ranges.sort_by_key(|range| range.start);
+    ranges.into_iter().map(|range| SkippableOffsets { start_offset: range.start, end_offset: range.end }).collect()
 }
 
 async fn look_up(
@@ -133,7 +171,7 @@ async fn look_up(
     requested: &ListOffsetsPartition,
     params: LookupParams,
 ) -> Result<TimestampLookup, OffsetLookupError> {
-    let LookupParams { version, isolation, requires_leader, deadline } = params;
+    let LookupParams { version, isolation, requires_leader, deadline, .. } = params;
     if min_version(requested.timestamp).is_none_or(|min_version| version < min_version) {
         return Err(ErrorCode::UNSUPPORTED_VERSION.into());
     }

@@ -1,13 +1,14 @@
 //! Reads records from the store for Fetch and ListOffsets.
 
 use std::future::ready;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_config::broker as key;
-use strandline_log::{AbortedTxn, TimestampAndOffset};
+use strandline_log::{AbortedTxn, SkipSearch, TimestampAndOffset};
 use strandline_protocol::ErrorCode;
 use strandline_record::batches;
 use strandline_replica::Partition;
@@ -216,6 +217,22 @@ impl RemoteSegments {
                 record = log.find_time(timestamp, log_start).await?;
             }
             Ok(TimestampLookup { record, has_deleted_match })
+        };
+        self.look_up_remote_state(partition, deadline, lookup).await
+    }
+
+    /// Returns the offsets in the store that a time range scan can skip.
+    ///
+    /// # Errors
+    /// The same as for [`RemoteSegments::find_time`].
+    pub(crate) async fn skippable_offsets(
+        &self,
+        partition: &Partition,
+        search: &SkipSearch,
+        deadline: Duration,
+    ) -> Result<Vec<Range<Offset>>, ErrorCode> {
+        let lookup = |state: Arc<RemoteLogState>| async move {
+            RemoteLog { state: &state, reader: &self.cache }.skippable_offsets(search.clone()).await
         };
         self.look_up_remote_state(partition, deadline, lookup).await
     }

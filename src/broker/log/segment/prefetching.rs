@@ -38,10 +38,10 @@ impl Segment {
         }
 
         // The first batch's record size estimates where the reader stops.
-        let wanted_offsets = u64::try_from(params.prefetch_end.saturating_sub(first.base_offset)).unwrap_or(0);
+        let wanted_offsets = u64::try_from(params.stop_offset.saturating_sub(first.base_offset)).unwrap_or(0);
         let remaining_bytes = wanted_offsets.saturating_mul(record_bytes).saturating_sub(bytes.end - bytes.start);
 
-        let wanted_segments = params.next_segments.partition_point(|next| next.base_offset < params.prefetch_end);
+        let wanted_segments = params.next_segments.partition_point(|next| next.base_offset < params.stop_offset);
         self.report(bytes, params.check_crcs, remaining_bytes, &params.next_segments[..wanted_segments])
     }
 

@@ -29,8 +29,8 @@ pub(crate) struct SegmentReadParams<'a> {
     /// Whether to return the first batch even if it exceeds `max_bytes`.
     pub(crate) min_one: bool,
     pub(crate) check_crcs: bool,
-    /// The offset at which the reader will stop.
-    pub(crate) prefetch_end: Offset,
+    /// The offset at which the reader will stop. The batch that reaches it is the last one returned.
+    pub(crate) stop_offset: Offset,
     /// The segments that a sequential reader reads next.
     pub(crate) next_segments: &'a [Arc<Segment>],
 }
@@ -133,7 +133,7 @@ impl Segment {
                     }
                 }
             }
-            if has_reached_bound {
+            if has_reached_bound || batch.next_offset() >= params.stop_offset {
                 break;
             }
         }
@@ -232,7 +232,7 @@ impl Segment {
                 max_bytes,
                 min_one: true,
                 check_crcs: true,
-                prefetch_end: Offset::MAX,
+                stop_offset: Offset::MAX,
                 next_segments: &[],
             };
             let Some(SegmentBatches { records: bytes, .. }) = self.read(params)? else { break };

@@ -13,6 +13,7 @@ mod lz4;
 mod model;
 mod prefetching;
 mod read_only;
+mod time_bounds;
 mod transactions;
 mod trimming;
 mod windows;

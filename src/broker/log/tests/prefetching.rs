@@ -152,7 +152,7 @@ fn bounded_reader_prefetches_only_its_range() {
     let cold = cold_log();
     let end = RECORD_COUNT * 3 / 4;
 
-    cold.fetch(&cold.log.reader().prefetching_until(end), 0..end);
+    cold.fetch(&cold.log.reader().stopping_at(end), 0..end);
 
     // The last read may extend past the range.
     let range_bytes = cold.log.reader().size() * 3 / 4;

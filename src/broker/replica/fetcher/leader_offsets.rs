@@ -27,7 +27,12 @@ impl LeaderOffsetClient<'_> {
         timestamp: i64,
     ) -> Result<Offset, String> {
         let id = partition.id();
-        let partition = ListOffsetsPartition { partition_index: id.partition, current_leader_epoch, timestamp };
+        let partition = ListOffsetsPartition {
+            partition_index: id.partition,
+            current_leader_epoch,
+            timestamp,
+            ..Default::default()
+        };
         let request = ListOffsetsRequest {
             replica_id: self.local_id,
             topics: vec![ListOffsetsTopic { name: Str::from(&*id.topic), partitions: vec![partition] }],

@@ -59,8 +59,17 @@ impl TestStore {
         std::fs::write(path, "").unwrap();
         let end = start + 5;
         let epochs = vec![(0, start)];
-        let segment =
-            RemoteSegment { object, start, end, bytes: 1, tail: 1, max_timestamp: 7, aborted_from: None, epochs };
+        let segment = RemoteSegment {
+            object,
+            start,
+            end,
+            bytes: 1,
+            tail: 1,
+            max_timestamp: 7,
+            min_timestamp: None,
+            aborted_from: None,
+            epochs,
+        };
         self.change(name, |state| state.segments.push(segment)).await;
     }
 

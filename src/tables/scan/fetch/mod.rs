@@ -8,6 +8,7 @@ mod offsets;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use strandline_client::{ClientError, Result};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_network::NetworkClient;
-use strandline_network::offsets::IsolationLevel;
+use strandline_network::offsets::{IsolationLevel, skippable_offsets};
 use strandline_network::scheduler::FetchEstimates;
 use strandline_protocol::ErrorCode;
 
@@ -25,7 +26,7 @@ pub(crate) use self::cursor::KafkaFetchCursor;
 use self::offsets::{PrefetchedOffsets, lookup_time};
 use crate::sample::SampledRows;
 use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, ScanSource, SharedScanSource};
-use crate::{ScanError, monitor};
+use crate::{ScanError, SkippableOffsets, monitor};
 
 /// State that carries over between reads of the same source.
 #[derive(Default)]
@@ -248,6 +249,19 @@ impl ScanSource for KafkaFetchSource {
         // ListOffsets returns -1 for a partition that has no record at or after the timestamp.
         found.retain(|_, offset| *offset >= 0);
         Ok(found)
+    }
+
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> std::result::Result<SkippableOffsets, ScanError> {
+        let source = self.clone();
+        let offsets = ranges.iter().map(|range| (range.partition, range.start..range.end)).collect();
+        let times = times.clone();
+        self.wait(async move {
+            source.with_timeout(skippable_offsets(&source.network, &source.topic, &offsets, &times)).await
+        })
     }
 
     fn open(

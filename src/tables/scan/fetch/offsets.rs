@@ -155,7 +155,7 @@ impl KafkaFetchSource {
     }
 
     /// Applies the source's timeout to a lookup. Time spent throttled by a quota does not count.
-    async fn with_timeout<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
+    pub(super) async fn with_timeout<T>(&self, lookup: impl Future<Output = T>) -> Result<T> {
         let mut lookup = Some(lookup);
         retrying(&self.network, self.timeout, || {
             let lookup = lookup.take();

@@ -31,7 +31,7 @@ use crate::fetch::{KafkaFetchCursor, KafkaFetchSource};
 use crate::formats::SchemaLookup;
 use crate::scan::{ScanBound, ScanOptions, TopicScan};
 use crate::source::{PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches, SharedScanSource};
-use crate::time_range::TimeRange;
+use crate::time_range::{TimeRange, find_skippable, without_skippable};
 use crate::{OffsetProgress, RecordPosition, ScanError};
 
 /// The default maximum number of hits.
@@ -180,9 +180,12 @@ impl TopicSearcher {
         let options = ScanOptions { start, end, read_committed: false, ..ScanOptions::default() };
 
         // The log ends are needed too, because the marker that ends a hit's transaction may lie beyond the range.
-        let resolved = TopicScan::new(source.clone(), options)
-            .and_then(|scan| Ok((scan, if has_early_end { source.bounds(false)? } else { Vec::new() })));
-        let (scan, bounds) = match resolved {
+        let resolved = TopicScan::new(source.clone(), options).and_then(|scan| {
+            let skippable = find_skippable(&source, scan.ranges(), times)?;
+            let bounds = if has_early_end { source.bounds(false)? } else { scan.ranges().to_vec() };
+            Ok((without_skippable(scan.ranges(), &skippable), bounds))
+        });
+        let (ranges, bounds) = match resolved {
             Ok(resolved) => resolved,
             Err(error) => return self.skip_topic(source.topic(), error),
         };
@@ -192,7 +195,7 @@ impl TopicSearcher {
             source,
             times,
         });
-        for range in scan.ranges().iter().filter(|range| range.start < range.end) {
+        for range in &ranges {
             let log_end = bounds.iter().find(|log| log.partition == range.partition).map_or(range.end, |log| log.end);
             self.total_offsets += (range.end - range.start) as u64;
             self.pending_ranges.push_back(UnsearchedOffsetRange {
@@ -226,11 +229,10 @@ impl TopicSearcher {
     /// first step.
     pub fn skip_to(&mut self, topic: &str, partition: i32, offset: Offset) {
         self.pending_ranges.retain(|part| part.topic.source.topic() != topic || part.range.partition >= partition);
-        if let Some(part) = self.pending_ranges.front_mut()
-            && part.topic.source.topic() == topic
-            && part.range.partition == partition
-        {
-            part.range.start = offset.clamp(part.range.start, part.range.end);
+        for part in &mut self.pending_ranges {
+            if part.topic.source.topic() == topic && part.range.partition == partition {
+                part.range.start = offset.clamp(part.range.start, part.range.end);
+            }
         }
     }
 

@@ -12,6 +12,7 @@
 //! The calls block, so they must not be made on the runtime's own threads.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
@@ -24,7 +25,7 @@ use crate::source::{
     PartitionCursor, PartitionOffsetRange, RangeReadOptions, RawRecordBatches, ScanSource, SharedScanSource,
     last_batch_end,
 };
-use crate::{KafkaFetchSource, ScanError};
+use crate::{KafkaFetchSource, ScanError, SkippableOffsets};
 
 /// Reads tiered records from the object store, and newer records from the brokers.
 #[derive(Debug, Clone)]
@@ -111,6 +112,14 @@ impl ScanSource for ObjectStoreThenBrokerSource {
 
     fn offsets_for_time(&self, partitions: &[i32], timestamp: Timestamp) -> Result<BTreeMap<i32, Offset>, ScanError> {
         self.brokers.offsets_for_time(partitions, timestamp)
+    }
+
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> Result<SkippableOffsets, ScanError> {
+        self.brokers.skippable_offsets(ranges, times)
     }
 
     fn open_concurrent(

@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_log::SkipSearch;
 use strandline_tiered::files::{RemoteSegmentStore, RemoteStorageError};
 use strandline_tiered::object::SegmentFooter;
 use strandline_tiered::remote_log::{RemoteLog, SegmentReader};
@@ -28,8 +29,8 @@ use strandline_tiered::state::{RemoteLogState, RemoteSegment};
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
-use crate::ScanError;
 use crate::source::{PartitionCursor, PartitionOffsetRange, ScanSource};
+use crate::{ScanError, SkippableOffsets};
 use cursor::ObjectStoreCursor;
 
 /// A topic in an object store.
@@ -137,6 +138,32 @@ impl ScanSource for ObjectStoreSource {
             offsets.extend(found.map(|found| (partition, found.offset)));
         }
         Ok(offsets)
+    }
+
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> Result<SkippableOffsets, ScanError> {
+        let spawn_lookup = |range: &PartitionOffsetRange| {
+            let this = self.clone();
+            let partition = range.partition;
+            let search = SkipSearch::new(range.start..range.end, times.clone());
+            self.runtime.spawn(async move {
+                let Some(state) = this.partitions.get(&partition) else { return (partition, Vec::new()) };
+                // If a footer cannot be read, the scan reads the segments, and reports the error if it persists.
+                (partition, RemoteLog { state, reader: &this }.skippable_offsets(search).await.unwrap_or_default())
+            })
+        };
+        let lookups: Vec<JoinHandle<_>> = ranges.iter().map(spawn_lookup).collect();
+
+        let mut skippable = SkippableOffsets::new();
+        for lookup in lookups {
+            let (partition, found) =
+                self.runtime.block_on(lookup).map_err(|error| ScanError::Store(error.to_string()))?;
+            skippable.insert(partition, found);
+        }
+        Ok(skippable)
     }
 
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {

@@ -11,7 +11,7 @@ use super::ObjectStoreSource;
 use crate::source::{
     PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource, last_batch_end,
 };
-use crate::{LocalLogSource, ScanError};
+use crate::{LocalLogSource, ScanError, SkippableOffsets};
 
 /// Reads each partition's remote segments, followed by its local log.
 #[derive(Debug, Clone)]
@@ -92,6 +92,22 @@ impl ScanSource for TieredLogScanSource {
             }
         }
         Ok(offsets)
+    }
+
+    fn skippable_offsets(
+        &self,
+        ranges: &[PartitionOffsetRange],
+        times: &Range<Timestamp>,
+    ) -> Result<SkippableOffsets, ScanError> {
+        let mut skippable = self.local.skippable_offsets(ranges, times)?;
+        for range in ranges {
+            let Some(part) = self.remote.get(&range.partition) else { continue };
+            let remote_range = PartitionOffsetRange { end: range.end.min(part.offsets.end), ..*range };
+            for (partition, remote) in part.store.skippable_offsets(&[remote_range], times)? {
+                skippable.entry(partition).or_default().splice(..0, remote);
+            }
+        }
+        Ok(skippable)
     }
 
     fn open(&self, range: PartitionOffsetRange, read_committed: bool) -> Result<Box<dyn PartitionCursor>, ScanError> {

@@ -37,6 +37,16 @@ message! {
         current_leader_epoch: i32 [4+] ignorable = -1,
         /// Milliseconds since 1970, or -1 for the latest, -2 for the earliest offset, and so on.
         timestamp: i64,
+        /// Strandline extension: also requests the offsets that this scan can skip.
+        time_range_scan: TimeRangeScan [6+] tag 10000 ignorable,
+    }
+
+    /// A scan of the records that are in both half-open ranges.
+    TimeRangeScan {
+        start_offset: i64,
+        end_offset: i64,
+        start_timestamp: i64,
+        end_timestamp: i64,
     }
 
     /// The offset for each partition.
@@ -62,5 +72,13 @@ message! {
         leader_epoch: i32 [4+] = -1,
         /// Strandline extension: whether DeleteRecords is known to have deleted a record at or after the timestamp.
         has_deleted_match: bool [6+] tag 10000 ignorable,
+        /// Strandline extension: ascending ranges that are known to contain no record of `time_range_scan`.
+        skippable: Vec<SkippableOffsets> [6+] tag 10001 ignorable,
+    }
+
+    /// A half-open range of offsets.
+    SkippableOffsets {
+        start_offset: i64,
+        end_offset: i64,
     }
 }
