@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from strandline.scan import Scan
 
 # The scan options that control which records are read, and how. All other options control the columns.
-RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "isolation", "strict", "check_crcs")
+RECORD_OPTIONS = ("start", "end", "partitions", "isolation_level", "strict", "check_crcs")
 # The options that give `keys` its meaning.
 _KEY_OPTIONS = ("key_format", "key_schema", "errors")
 
