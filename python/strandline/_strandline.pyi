@@ -4882,6 +4882,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -4910,8 +4912,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4952,6 +4952,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -4980,8 +4982,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5022,6 +5022,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5050,8 +5052,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5078,6 +5078,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5106,8 +5108,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5151,6 +5151,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5179,8 +5181,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5222,6 +5222,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5250,8 +5252,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5286,6 +5286,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5314,8 +5316,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5344,6 +5344,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5372,8 +5374,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5441,6 +5441,10 @@ class _Scannable:
             like record timestamps.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, without decoding the other values. Pass each key as
+            `key_format` would decode it: `str` or `bytes` by default, a number for `"int64"`, a dict for
+            `"json"`. `None` in the list selects records without a key. Every partition is searched.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
@@ -5502,10 +5506,6 @@ class _Scannable:
             equally, and a commit covers exactly the returned rows.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
-            over the network stops searching after about 16 MiB and warns that rows may be missing. A strict
-            scan always searches to the end.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.

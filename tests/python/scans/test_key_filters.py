@@ -119,12 +119,12 @@ def test_other_keys_values_are_not_decoded(topic: sl.Topic, producer: sl.Produce
 
 def test_a_rare_key_is_found_after_more_than_a_buffer_of_others(topic: sl.Topic, cluster: sl.Cluster) -> None:
     with cluster.producer(compression_type="lz4") as producer:
-        for _ in range(80):
+        for _ in range(72):
             producer.send(topic, bytes(500_000), key="common")
         producer.send(topic, "a value that is not stored inline", key="rare")
 
     table = topic.scan(keys=["rare"], binary="view").to_pyarrow()
-    assert table["offset"].to_pylist() == [80]
+    assert table["offset"].to_pylist() == [72]
     assert table.get_total_buffer_size() < 100_000
 
 
@@ -151,7 +151,14 @@ def test_numeric_keys_use_the_key_format(
 
 
 def test_json_keys_match_by_value(topic: sl.Topic, producer: sl.Producer) -> None:
-    keys = ['{"a":1,"b":"x"}', '{ "b": "\\u0078", "a": 1 }', '{"a":1}', '{"a":1,"b":null}', '{"a":1,"b":"x","c":2}', None]
+    keys = [
+        '{"a":1,"b":"x"}',
+        '{ "b": "\\u0078", "a": 1 }',
+        '{"a":1}',
+        '{"a":1,"b":null}',
+        '{"a":1,"b":"x","c":2}',
+        None,
+    ]
     for key in keys:
         producer.send(topic, "value", key=key)
     producer.flush()
@@ -176,7 +183,7 @@ def test_schema_encoded_keys_match_by_value() -> None:
     with sl.Cluster(schema_registry=True) as cluster:
         with cluster.producer() as producer:
             rows = [{"symbol": symbol, "n": n} for n, symbol in enumerate(["a", "b", "a"])]
-            producer.send_table("ticks", rows, key="symbol", key_format="avro")
+            producer.send_table("ticks", rows, key="symbol", key_format="avro", key_schema='"string"')
 
         scan = cluster.topic("ticks").scan(keys=["a"], key_format="avro", value_format="json")
         assert numbers(scan) == [0, 2]

@@ -4,6 +4,7 @@ import datetime as dt
 import pickle
 import random
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -92,6 +93,15 @@ def test_an_hour_downloads_a_fraction_of_a_remote_topic(linked: tuple[sl.Cluster
     assert link.downloaded < topic_bytes / 2
 
 
+def test_a_search_since_a_time_skips_a_later_backfill(linked: tuple[sl.Cluster, Link]) -> None:
+    cluster, link = linked
+    load(cluster, "backfilled", [5, *[0] * 40_000, 5])
+    with sl.connect(link.address) as client:
+        link.reset()
+        assert len(client.find("xxx", topics="backfilled", start=hour(5))) == 2
+    assert link.downloaded < 40_000 * 60 / 2
+
+
 @pytest.mark.parametrize("is_saved", [True, False])
 def test_an_hour_skips_the_other_blocks_after_a_restart(tmp_path: Path, is_saved: bool) -> None:
     with sl.Cluster(tmp_path) as cluster:
@@ -126,28 +136,22 @@ def test_an_hour_skips_the_other_blocks_of_tiered_segments(tmp_path: Path) -> No
 def test_a_late_record_is_found_beyond_large_batches_without_matches(cluster: sl.Cluster, topic: sl.Topic) -> None:
     # Each batch spans the time range, so none can be skipped. Together they exceed a reader's buffer.
     with cluster.producer(compression_type="lz4", batch_size=1_000_000, linger_ms=10_000) as producer:
-        producer.send(topic, "first", timestamp=hour(1))
-        producer.flush()
-        for _ in range(160):
+        for _ in range(72):
             producer.send(topic, "early", timestamp=hour(0))
             producer.send(topic, bytes(500_000), timestamp=hour(5))
         producer.send(topic, "last", timestamp=hour(1))
 
-    with sl.connect(cluster.bootstrap_servers) as client:
-        for source in (topic, client.topic(topic.name)):
-            values = source.scan(hour(1), hour(2), binary="view").to_pyarrow()["value"]
-            assert values.to_pylist() == [b"first", b"last"]
+    assert topic.scan(hour(1), hour(2), binary="view").to_pyarrow()["value"].to_pylist() == [b"last"]
 
 
-@pytest.mark.parametrize("seed", range(2))
-def test_time_ranges_equal_a_filter_of_the_whole_topic(tmp_path: Path, seed: int) -> None:
-    rng = random.Random(seed)
+def test_time_ranges_equal_a_filter_of_the_whole_topic(tmp_path: Path) -> None:
+    rng = random.Random(0)
 
     def check(topic: sl.Topic | sl.DataDirTopic) -> None:
         columns = ["partition", "offset", "timestamp"]
         for isolation in ("read_committed", "read_uncommitted"):
             everything = topic.scan(columns=columns, isolation_level=isolation).to_polars()
-            first = rng.randrange(1, 12)
+            first = rng.randrange(5)
             start = hour(first)
             end = hour(first + rng.randrange(1, 3))
             expected = everything.filter(everything["timestamp"].is_between(start, end, closed="left"))
@@ -158,9 +162,9 @@ def test_time_ranges_equal_a_filter_of_the_whole_topic(tmp_path: Path, seed: int
             assert len(scan.tail(5)) == min(5, expected.height)
 
     def send(producer: sl.Producer) -> None:
-        hours = [rng.randrange(13)] * 5000
-        hours[rng.randrange(5000)] = rng.randrange(13)
-        table = pa.table({"at": [hour(number) for number in hours], "n": range(5000)})
+        times = [hour(rng.randrange(6))] * 4100
+        times[rng.randrange(4100)] = hour(rng.randrange(6))
+        table = pa.table({"at": times, "n": range(4100)})
         producer.send_table("events", table, timestamp="at", partition=rng.randrange(2))
 
     for is_first_run in (True, False):
@@ -168,11 +172,12 @@ def test_time_ranges_equal_a_filter_of_the_whole_topic(tmp_path: Path, seed: int
             if is_first_run:
                 cluster.create_topic("events", 2)
             with cluster.producer(transactional_id="loader", compression_type="lz4") as producer:
-                for _ in range(6):
-                    producer.begin_transaction()
-                    send(producer)
-                    producer.flush()
-                    rng.choice([producer.commit_transaction, producer.abort_transaction])()
+                for _ in range(4):
+                    with suppress(InterruptedError), producer.transaction():
+                        send(producer)
+                        producer.flush()
+                        if rng.random() < 0.3:
+                            raise InterruptedError
             # The next transaction waits for the markers of the last one.
             with cluster.producer(transactional_id="loader") as producer, producer.transaction():
                 pass

@@ -36,6 +36,8 @@ use crate::{OffsetProgress, RecordPosition, ScanError};
 
 /// The default maximum number of hits.
 pub const LIMIT: usize = 10_000;
+/// Without an end time, a search of fewer offsets does not spend a round trip on the topic's time bounds.
+const MIN_OFFSETS_FOR_TIME_BOUNDS: u64 = 1 << 15;
 
 /// A record that contains the search text. The key, value and headers are formatted for display.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -181,7 +183,10 @@ impl TopicSearcher {
 
         // The log ends are needed too, because the marker that ends a hit's transaction may lie beyond the range.
         let resolved = TopicScan::new(source.clone(), options).and_then(|scan| {
-            let skippable = find_skippable(&source, scan.ranges(), times)?;
+            // Even without an end time, the time bounds reveal older records that were loaded after the start offset.
+            let is_worth_lookup = times.start.is_some() && scan.offsets() >= MIN_OFFSETS_FOR_TIME_BOUNDS;
+            let end = if is_worth_lookup { times.end.or(Some(Timestamp::MAX)) } else { times.end };
+            let skippable = find_skippable(&source, scan.ranges(), TimeRange { end, ..times })?;
             let bounds = if has_early_end { source.bounds(false)? } else { scan.ranges().to_vec() };
             Ok((without_skippable(scan.ranges(), &skippable), bounds))
         });
