@@ -174,7 +174,7 @@ def test_json_keys_match_by_value(topic: sl.Topic, producer: sl.Producer) -> Non
         offsets(["x"])
 
     producer.send(topic, "value", key="plain").result()
-    with pytest.raises(ValueError, match='the key b"plain".*errors="null"'):
+    with pytest.raises(ValueError, match=r'the key b"plain".*errors="null"'):
         offsets([{"a": 1}])
     assert offsets([{"a": 1}], errors="null") == [2, 3]
 
