@@ -83,6 +83,7 @@ from strandline.typing import (
     Headers,
     Input,
     KeyReading,
+    Keys,
     LazyFrame,
     MappingFormat,
     Mask,
@@ -4889,6 +4890,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -4917,8 +4920,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -4959,6 +4960,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -4987,8 +4990,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5029,6 +5030,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5057,8 +5060,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5085,6 +5086,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5113,8 +5116,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5158,6 +5159,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5186,8 +5189,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5229,6 +5230,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5257,8 +5260,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5293,6 +5294,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5321,8 +5324,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5351,6 +5352,8 @@ class _Scannable:
             Where to stop (exclusive). Accepts the same values as `start`.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, given as `key_format` would decode them.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename.
         headers : bool, default True
@@ -5379,8 +5382,6 @@ class _Scannable:
             Maximum number of rows to read.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of a remote topic for out-of-order records. Implied by `strict`.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value.
         strict : bool, default False
@@ -5405,6 +5406,7 @@ class _Scannable:
         end: Position = "latest",
         *,
         partitions: Numbers | None = None,
+        keys: Keys | None = None,
         columns: Sequence[str] | dict[str, str] | None = None,
         headers: bool = True,
         key_format: KeyReading = "binary",
@@ -5417,7 +5419,6 @@ class _Scannable:
         batch_rows: int | None = None,
         limit: int | None = None,
         isolation_level: Literal["read_committed", "read_uncommitted"] = "read_committed",
-        read_to_end: bool = False,
         tombstones: str | None = None,
         strict: bool = False,
         check_crcs: bool = True,
@@ -5448,6 +5449,10 @@ class _Scannable:
             like record timestamps.
         partitions : int or list of int, optional
             Partitions to read. Defaults to all partitions.
+        keys : list, optional
+            Read only the records with these keys, without decoding the other values. Pass each key as
+            `key_format` would decode it: `str` or `bytes` by default, a number for `"int64"`, a dict for
+            `"json"`. `None` in the list selects records without a key. Every partition is searched.
         columns : list of str or dict of str to str, optional
             Columns or value fields to read. Defaults to all. Use `{"new_name": "column"}` to rename. A
             dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
@@ -5509,10 +5514,6 @@ class _Scannable:
             equally, and a commit covers exactly the returned rows.
         isolation_level : {"read_committed", "read_uncommitted"}, default "read_committed"
             Use `"read_uncommitted"` to include records from open and aborted transactions.
-        read_to_end : bool, default False
-            If `end` is a time, search to the end of the topic for out-of-order records. By default, a scan
-            over the network stops searching after about 16 MiB and warns that rows may be missing. A strict
-            scan always searches to the end.
         tombstones : str, optional
             Add a boolean column with this name that is `True` for records with a null value. Without it, a
             tombstone looks the same as an empty JSON object.
@@ -7591,6 +7592,8 @@ class NativeScan:
         """
     def unparsed_dates(self) -> list[list[str]]:
         """Return the path of each column, or field within one, that is text and that `parse_dates` would make a time."""
+    def mostly_with_keys(self, keys: Keys) -> NativeScan:
+        """Return a scan that has all rows with these keys, and decodes as few others as it can."""
     def mostly_before(self, timestamp: int) -> NativeScan:
         """Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can."""
     @property

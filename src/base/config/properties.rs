@@ -197,9 +197,10 @@ mod tests {
             marked(&[0xEF, 0xBB, 0xBF], text.as_bytes()),
             marked(&[0xFF, 0xFE], &little),
             marked(&[0xFE, 0xFF], &big),
-            little,
-            big,
         ];
+        for unmarked in [little, big] {
+            assert!(read(&unmarked).unwrap_err().to_string().ends_with("save the file as UTF-8"));
+        }
         for form in forms {
             assert_eq!(read(&form).unwrap(), expected, "{form:?}");
         }

@@ -1,13 +1,13 @@
 //! `/api/subjects` and `/api/subject`: schema registry subjects, their versions, and the diffs between versions.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline};
+use similar::{ChangeTag, TextDiff};
 use strandline_registry::client::{RegistryError, VersionDefinition};
 use strandline_registry::{Definition, SchemaType};
 
@@ -116,14 +116,13 @@ fn pretty_print(schema: &Definition) -> String {
 
 /// Returns a line diff between two texts.
 fn differences(old: &[&str], new: &[&str]) -> Vec<(char, String)> {
-    let operations = capture_diff_slices_deadline(Algorithm::Myers, old, new, Some(Instant::now() + DIFF_TIMEOUT));
-    let changes = operations.iter().flat_map(|operation| operation.iter_changes(old, new));
+    let diff = TextDiff::configure().timeout(DIFF_TIMEOUT).diff_slices(old, new);
     let mark = |tag| match tag {
         ChangeTag::Equal => ' ',
         ChangeTag::Delete => '-',
         ChangeTag::Insert => '+',
     };
-    changes.map(|change| (mark(change.tag()), change.value().to_owned())).collect()
+    diff.iter_all_changes().map(|change| (mark(change.tag()), change.value().to_owned())).collect()
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use aws_config::Region;
 use aws_config::profile::{ProfileFileCredentialsProvider, ProfileSet};
@@ -10,9 +10,11 @@ use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::provider::ProvideCredentials;
 use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
 use aws_runtime::env_config::property::PropertiesKey;
+use aws_smithy_types::DateTime;
 use aws_types::os_shim_internal::{Env, Fs};
 use futures_util::FutureExt;
 use object_store::aws::AwsCredential;
+use strandline_common::clock::SystemClock;
 
 use super::refresh::LoadedCredentials;
 use super::sdk_client::sdk_client;
@@ -127,13 +129,18 @@ impl AwsProfile {
             .profile_name(&self.name)
             .build();
 
-        let loading = async { tokio::time::timeout(TIMEOUT, provider.provide_credentials()).await };
+        let loading = async {
+            tokio::select! {
+                loaded = provider.provide_credentials() => Some(loaded),
+                () = SystemClock::shared().sleep(TIMEOUT) => None,
+            }
+        };
         let name = &self.name;
         let uses_sso = self.get("sso_session").or(self.get("sso_start_url")).is_some();
         let advice = if uses_sso { format!("; run `aws sso login --profile {name}`") } else { String::new() };
         let failure = |reason: String| format!("cannot get the credentials of AWS profile {name:?}: {reason}{advice}");
         let loaded = tokio::runtime::Handle::current().block_on(loading);
-        let loaded = loaded.map_err(|_| failure(format!("no result within {} s", TIMEOUT.as_secs())))?;
+        let loaded = loaded.ok_or_else(|| failure(format!("no result within {} s", TIMEOUT.as_secs())))?;
         let credentials = loaded.map_err(|error| failure(describe(&error)))?;
 
         let credential = AwsCredential {
@@ -141,11 +148,8 @@ impl AwsProfile {
             secret_key: credentials.secret_access_key().to_owned(),
             token: credentials.session_token().map(str::to_owned),
         };
-        let expiry = credentials.expiry().map(|expiry| expiry.duration_since(UNIX_EPOCH).unwrap_or_default());
-        Ok(LoadedCredentials {
-            credential,
-            expires_at: expiry.and_then(|since_1970| since_1970.as_millis().try_into().ok()),
-        })
+        let expires_at = credentials.expiry().and_then(|expiry| DateTime::from(expiry).to_millis().ok());
+        Ok(LoadedCredentials { credential, expires_at })
     }
 }
 

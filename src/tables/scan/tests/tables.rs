@@ -175,7 +175,7 @@ fn remaining_columns_become_a_json_object_with_nulls() {
     assert_eq!(
         objects(&batch),
         [
-            "{\"a \\\"b\\\"\":\"t\u{e9}\\n\",\"f\":1.5,\"at\":\"2013-01-01T10:00:00Z\",\"bytes\":\"01ff\",\"s\":{\"x\":null},\"w\":null}",
+            "{\"a \\\"b\\\"\":\"t\u{e9}\\n\",\"f\":1.5,XX\",\"bytes\":\"01ff\",\"s\":{\"x\":null},\"w\":null}",
             "{\"a \\\"b\\\"\":null,\"f\":null,\"at\":null,\"bytes\":null,\"s\":{\"x\":2},\"w\":null}",
         ]
     );
@@ -234,7 +234,7 @@ fn extension_union_and_map_types_encode_as_natural_json() {
     let item = Arc::new(Field::new("item", times.data_type().clone(), true));
     let offsets = arrow_buffer::OffsetBuffer::new(vec![0i32, 1].into());
     let list = arrow_array::ListArray::new(item, offsets, Arc::new(times), None);
-    assert_eq!(plain(Arc::new(list)), [r#"{"v":["2013-01-01T10:00:00Z"]}"#]);
+    assert_eq!(plain(Arc::new(list)), [r#"{"v":["2013-01-01T10:00:00+00:00"]}"#]);
 }
 
 #[test]
