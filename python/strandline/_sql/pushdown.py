@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.optional import needs
 from strandline._sql import syntax
-from strandline.scan import _bounds as bounds
-from strandline.scan import _reading as reading
+from strandline.scan import _bounds as bounds, _reading as reading
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -153,9 +152,11 @@ class Pushdown:
                 continue
             if is_binary and isinstance(value, str) and value.isascii() and "\\" not in value:
                 keys.append(value.encode())
-            elif (is_binary and isinstance(value, bytes)) or (is_text and isinstance(value, str)):
-                keys.append(value)
-            elif types.is_integer(key_type) and type(value) is int:
+            elif (
+                (is_binary and isinstance(value, bytes))
+                or (is_text and isinstance(value, str))
+                or (types.is_integer(key_type) and type(value) is int)
+            ):
                 keys.append(value)
             else:
                 return None
