@@ -175,7 +175,7 @@ fn remaining_columns_become_a_json_object_with_nulls() {
     assert_eq!(
         objects(&batch),
         [
-            "{\"a \\\"b\\\"\":\"t\u{e9}\\n\",\"f\":1.5,XX\",\"bytes\":\"01ff\",\"s\":{\"x\":null},\"w\":null}",
+            "{\"a \\\"b\\\"\":\"t\u{e9}\\n\",\"f\":1.5,\"at\":\"2013-01-01T10:00:00+00:00\",\"bytes\":\"01ff\",\"s\":{\"x\":null},\"w\":null}",
             "{\"a \\\"b\\\"\":null,\"f\":null,\"at\":null,\"bytes\":null,\"s\":{\"x\":2},\"w\":null}",
         ]
     );
