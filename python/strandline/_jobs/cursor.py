@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.topic_configs import configs_for_check
+from strandline.errors import JobError, OffsetOutOfRangeError
 from strandline.scan import _ends as scan_ends, _latest as latest
 
 if TYPE_CHECKING:
@@ -110,8 +111,12 @@ class InputCursor:
         return log
 
     def offsets_at(self, position: Any) -> dict[int, int]:
-        """Resolve a `start=` argument to offsets, and warn if records after it were deleted."""
-        scan = self._check_same_topic(self.topic.scan(position, partitions=self._partitions, columns=["offset"]))
+        """Resolve a `start=` argument to offsets, and stop the job if records after it were deleted."""
+        try:
+            scan = self._check_same_topic(self.topic.scan(position, partitions=self._partitions, columns=["offset"]))
+        except OffsetOutOfRangeError as error:
+            # Jobs retry this error, but a start position stays out of range.
+            raise JobError(f"the job cannot start at {position!r}: {error}") from error
         return {partition: first for partition, (first, _) in scan._ranges.items()}
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:

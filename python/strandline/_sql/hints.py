@@ -69,6 +69,11 @@ def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -
             case ("as",), [source, *outer], [(alias,), *_]:
                 is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
                 aliases.append(_Alias(alias, (*source,) if is_column else None, scope))
+            # An alias without AS.
+            case (alias,), [tuple() as source, ("select" | "distinct",) | ","], ["," | ("from",), *_] if source != (
+                "distinct",
+            ):
+                aliases.append(_Alias(alias, (*source,), scope))
             # A type name or an operand of a cast is not compared as text.
             case _, ["::", *_], _:
                 pass
@@ -165,9 +170,10 @@ def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
 
 def compared_as_text(column: str, topic: str) -> str:
     """Return the error message for a column of time strings that a query compares with a string."""
+    spelling = f'"{column}"' if column.startswith("value.") else column
     return (
         f"{column} of topic {topic} stores times as text, so the query would compare them as strings: "
-        f"read the topic with parse_dates=True (--parse-dates on the command line), or write {column}::VARCHAR to "
+        f"read the topic with parse_dates=True (--parse-dates on the command line), or write {spelling}::VARCHAR to "
         "compare strings"
     )
 

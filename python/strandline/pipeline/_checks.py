@@ -41,7 +41,7 @@ _ONLY_OWN_KEYS = "when every input has the state's key columns, each call receiv
 _SKIP_ADVICE = "If that is intended, pass check=False to run or start, or --no-check to strandline run"
 _PREVIOUS_ADVICE = (
     "omit the earlier rows from the result (QUALIFY NOT is_previous in SQL), use at most previous= earlier rows per "
-    "by= key, and aggregate only by window_start, with a window"
+    'by= key, break ties in the event time with "offset", and aggregate only by window_start, with a window'
 )
 _UNSORTABLE = (
     pa.types.is_nested,

@@ -229,7 +229,8 @@ def _reject_ambiguous_names(spec: Spec, name: str, columns: list[str]) -> None:
         if selected is None or (column in selected and f"value.{column}" not in selected):
             problem = f"column {column} of input {name!r} is ambiguous, because its records have a field with that name"
             advice = (
-                f'list "value.{column}" in columns= for the field, and also "{column}" for the record\'s own {column}'
+                f'list "value.{column}" in columns= for the field, and also "{column}" for the record\'s own {column}. '
+                f'A dict such as columns={{"{column}": "value.{column}"}} gives the field its plain name'
             )
             raise PipelineError(f"{problem}: {advice}")
 

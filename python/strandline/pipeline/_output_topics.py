@@ -101,9 +101,12 @@ class OutputTopics:
 
     def _would_duplicate(self, topic: str) -> PipelineError:
         problem = f"topic {topic} already contains records that it has not written, so results could be duplicated"
+        after_rename = 'After a rename, pass start=strandline.committed("OLD_NAME")'
+        if self._context.spec.window or self._context.spec.states:
+            after_rename = "After a rename, restore the old name, whose checkpoint holds the open windows and the state"
         advice = (
             'use an empty output topic, or define the pipeline with start= to append: "earliest" for all input '
-            'records, "latest" for new ones, or strandline.committed("OLD_NAME") to continue after a rename'
+            f'records, or "latest" for new ones. {after_rename}'
         )
         return PipelineError(f"pipeline {self._context.spec.name!r} has stopped, because {problem}: {advice}")
 

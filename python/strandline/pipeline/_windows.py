@@ -386,9 +386,9 @@ class Windows:
         late = rows[OFFSET].filter(pc.and_(pc.and_(is_new, reasons.is_null()), is_closed))
         if len(late):
             advice = (
-                f'define the pipeline with lateness=, such as lateness="1m", to write late rows to '
-                f"{spec.rejected_topic} and keep future windows open longer, or call reset(clear=True) to delete all "
-                "records in the output topics and recompute them"
+                "call reset(clear=True) to delete all records in the output topics and recompute them from the input "
+                "that is still retained, or define the pipeline with lateness= to write late rows to "
+                f"{spec.rejected_topic}. Its value must cover how far out of order rows are, even within one run"
             )
             problem = "it is late for a window that an earlier run has closed"
             if spec.has_implicit_window:

@@ -207,9 +207,18 @@ class Scan(ScanConversions):
         Raises
         ------
         ValueError
-            If a column does not exist.
+            If a column does not exist, or a name is both a field and a record column. Write `value.NAME` or
+            `record:NAME` instead.
         """
-        return Scan(self._native.select(_names(columns)))
+        names = _names(columns)
+        known = set(self.columns)
+        for name in known.intersection(names):
+            if f"value.{name}" in known and f"value.{name}" not in names:
+                raise ValueError(
+                    f"column {name!r} is ambiguous, because the records also have a field with that name: select "
+                    f'"value.{name}" for the field, or "record:{name}" for the record\'s own {name}'
+                )
+        return Scan(self._native.select([name if name in known else name.removeprefix("record:") for name in names]))
 
     def drop(self, columns: str | Sequence[str]) -> Scan:
         """Remove columns from the scan.

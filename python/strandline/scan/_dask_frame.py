@@ -38,7 +38,7 @@ def from_scans(parts: list[Scan]) -> Any:
 def _read(part: Scan, columns: list[str]) -> pd.DataFrame:
     """Read one split. `columns` must not have a default, or Dask would never pass an empty list."""
     # Read at least one column, to preserve the row count.
-    chosen = part if columns == part.columns else part.select(columns or part.columns[:1])
+    chosen = part if columns == part.columns else type(part)(part._native.select(columns or part.columns[:1]))
     return _frame(chosen.to_pyarrow())[columns]
 
 

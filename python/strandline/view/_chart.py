@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from strandline._base.clock import monotonic
 from strandline._base.optional import imported, needs
 from strandline._jobs import run as runs
+from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -95,6 +96,9 @@ class Chart:
                 if not is_running:
                     return
                 rest = max(runs.REFRESH, _REST_FACTOR * (monotonic() - started_at))
+        except ClosedError:
+            # The last drawing stays.
+            return
         finally:
             _CHARTS.discard(self)
 
@@ -116,6 +120,8 @@ class Chart:
             if drawing is None:
                 message = "draw returned None: it must return what to display, such as a figure or a DataFrame"
                 return {"text/plain": message}, True
+        except ClosedError:
+            raise
         except Exception:
             # Try again, because the error may be transient.
             self._drawn_version = _NOT_DRAWN

@@ -366,7 +366,8 @@ fn require_time_zone(moment: &Bound<'_, PyAny>) -> PyResult<()> {
     }
     Err(PyValueError::new_err(format!(
         "the time {moment} has no time zone, so it could be local time or UTC: use datetime.now(timezone.utc), add \
-         .replace(tzinfo=timezone.utc) to a UTC time, or add .astimezone() to a local datetime"
+         .replace(tzinfo=timezone.utc) to a UTC time, or add .astimezone() to a local datetime (in pandas, \
+         .tz_localize(ZONE))"
     )))
 }
 

@@ -138,6 +138,8 @@ impl RangeCheck {
         if let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed()) {
             let checking = without_old_expiries(expired, cluster.admin()?, cluster.now());
             expired = runtime::wait(py, checking)?.map_err(errors::scan)?;
+        } else {
+            expired.retain(|range| !range.seems_complete);
         }
         reject(expired.iter().map(ToString::to_string))
     }

@@ -2,7 +2,8 @@
 //!
 //! Deleted offsets are known exactly, but the timestamps of deleted records are not. Once a partition has lost records,
 //! a time range therefore counts as complete only if the log still contains a record from before the range, or if
-//! `retention.ms` explains the deletion and has not reached the range yet.
+//! `retention.ms` explains the deletion and has not reached the range yet. Timestamps can be out of order, so the
+//! leader must also know of no deleted record in the range.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -56,6 +57,8 @@ impl fmt::Display for LostRange {
 pub struct ExpiredTimeRange {
     /// The partition.
     pub partition: TopicPartition,
+    /// Whether the deleted records appear to precede the range. Only the leader can disprove that.
+    pub seems_complete: bool,
     log: PartitionOffsetRange,
     start_time: Timestamp,
 }
@@ -70,7 +73,7 @@ impl ExpiredTimeRange {
     }
 }
 
-/// Drops the partitions of one topic whose deleted records merely expired before the time range began.
+/// Drops the partitions of one topic whose deleted records precede the time range.
 ///
 /// `retention.ms` cannot delete a record that is younger than its limit, but `retention.bytes` and DeleteRecords can.
 /// A partition with records is therefore kept if its topic has a size limit, or its leader reports a deleted match.
@@ -82,16 +85,19 @@ pub async fn without_old_expiries(
     admin: &Admin,
     now: Timestamp,
 ) -> Result<Vec<ExpiredTimeRange>, ScanError> {
-    let Some(first) = expired.first() else { return Ok(expired) };
-    let retention = admin.topic_retention(&first.partition.topic).await;
-    let Some(retention) = retention.filter(|retention| first.is_within(retention, now)) else { return Ok(expired) };
-
-    expired.retain(|range| !range.is_log_empty());
-    if expired.is_empty() || retention.has_size_limit {
-        return Ok(expired);
+    if let Some(suspect) = expired.iter().find(|range| !range.seems_complete) {
+        let retention = admin.topic_retention(&suspect.partition.topic).await;
+        if let Some(retention) = retention.filter(|retention| suspect.is_within(retention, now)) {
+            expired.retain(|range| !range.is_log_empty());
+            expired.iter_mut().for_each(|range| range.seems_complete |= !retention.has_size_limit);
+        }
     }
 
-    let lookups: HashMap<_, _> = expired.iter().map(|range| (range.partition.clone(), range.start_time)).collect();
+    let doubtful = expired.iter().filter(|range| range.seems_complete);
+    let lookups: HashMap<_, _> = doubtful.map(|range| (range.partition.clone(), range.start_time)).collect();
+    if lookups.is_empty() {
+        return Ok(expired);
+    }
     let found = list_offsets(admin.network(), &lookups, IsolationLevel::ReadUncommitted, admin.timeout()).await?;
     expired.retain(|range| found.get(&range.partition).is_none_or(|found| found.has_deleted_match));
     Ok(expired)
@@ -101,8 +107,8 @@ impl fmt::Display for ExpiredTimeRange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "retention or DeleteRecords deleted records 0 to {} of {}, and no record from before the start time \
-             remains, so rows of the time range may be missing: start at 'earliest' to read what remains",
+            "retention or DeleteRecords deleted records 0 to {} of {}, which may be newer than the start time, so \
+             rows of the time range may be missing: start at 'earliest' to read what remains",
             self.log.start, self.partition
         )
     }
@@ -146,21 +152,20 @@ impl TopicScan {
         let starts_at_first_record = |log: &&PartitionOffsetRange| {
             self.ranges.iter().any(|range| range.partition == log.partition && range.start <= first_record(log))
         };
-        let suspects: Vec<_> = trimmed.into_iter().filter(starts_at_first_record).collect();
-        if suspects.is_empty() {
-            return Ok(Vec::new());
-        }
 
         // An end offset may have moved a range's start back, so look up the offset of the start time again.
-        let time_offsets = self.source.offsets_for_time(&partitions, start_time)?;
+        let time_offsets = if trimmed.iter().any(starts_at_first_record) {
+            self.source.offsets_for_time(&partitions, start_time)?
+        } else {
+            Default::default()
+        };
         let mut expired = Vec::new();
-        for log in suspects {
-            // If a record from before the start time survives, the deleted records are assumed to be older still.
-            let has_older_record = time_offsets.get(&log.partition).copied().unwrap_or(log.end) > first_record(log);
-            if !has_older_record && !self.deleted_records_are_older(*log, start_time)? {
-                let partition = TopicPartition::new(self.topic(), log.partition);
-                expired.push(ExpiredTimeRange { partition, log: *log, start_time });
-            }
+        for log in trimmed.iter().filter(|log| self.ranges.iter().any(|range| range.partition == log.partition)) {
+            let has_older_record = !starts_at_first_record(log)
+                || time_offsets.get(&log.partition).copied().unwrap_or(log.end) > first_record(log);
+            let seems_complete = has_older_record || self.deleted_records_are_older(**log, start_time)?;
+            let partition = TopicPartition::new(self.topic(), log.partition);
+            expired.push(ExpiredTimeRange { partition, seems_complete, log: **log, start_time });
         }
         Ok(expired)
     }

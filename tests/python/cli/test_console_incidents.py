@@ -257,6 +257,8 @@ def test_live_follows_every_partition_and_exports_what_was_paused(page: Page, si
     expected = [f"hit {value}" for value in range(30, 150)]
     assert export(page, tmp_path, "tailed") == expected
     assert sorted(page.column("Records", VALUE)) == sorted(expected)
+    page.script("document.querySelector('tbody tr a').click()")
+    assert "live=paused" in page.script("return location.hash")
 
     page.click("Live")
     page.see("121 matches")

@@ -24,6 +24,10 @@ def test_a_name_of_both_a_field_and_a_record_column_is_ambiguous(
     for read in (topic.scan, topic.stream):
         with pytest.raises(ValueError, match=f'"value.{name}" for the field, or "record:{name}"'):
             read("earliest", value_format="json", columns=[name])
+    scan = topic.scan(value_format="json")
+    with pytest.raises(ValueError, match=f'"value.{name}" for the field, or "record:{name}"'):
+        scan.select([name])
+    assert scan.select([f"record:{name}"]).to_pyarrow()[name].to_pylist() == topic.to_pyarrow()[name].to_pylist()
 
     both = topic.to_pyarrow(value_format="json", columns={"field": f"value.{name}", "own": f"record:{name}"})
     assert both.to_pylist() == [{"field": "field", "own": topic.to_pyarrow()[name][0].as_py()}]
@@ -69,3 +73,14 @@ def test_a_stream_with_an_end_returns_the_rows_of_a_scan(twenty: sl.Topic, start
     with twenty.stream(**options) as stream:
         rows = [tuple(row.values()) for batch in stream for row in batch.to_pylist()]
     assert sorted(rows) == twenty.scan(**options).to_polars().sort("partition", "offset").rows()
+
+
+@pytest.mark.parametrize("selected", ["placed ts", "DISTINCT placed ts", "1 n, max(placed) ts", "placed AS ts"])
+def test_an_alias_of_a_text_time_is_not_compared_with_a_string(
+    cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None], selected: str
+) -> None:
+    put({"placed": "2026-03-02T09:30:00"})
+    query = f"FROM (SELECT {selected} FROM orders) WHERE ts >= '2026-03-02 12:00'"
+    with pytest.raises(ValueError, match="parse_dates"):
+        cluster.sql(query, orders=topic)
+    assert cluster.sql(query, orders=topic, parse_dates=True).fetchall() == []

@@ -73,6 +73,26 @@ def test_deleted_records_outside_scan_are_not_reported(hours: sl.Topic, expire: 
     assert hours.scan(6).within({0: (0, 8)}).count() == 2
 
 
+def test_a_deleted_record_with_a_later_timestamp_is_reported(
+    topic: sl.Topic, put: Callable[..., None], expire: Callable[[int], object]
+) -> None:
+    for number in (5, 0, 1, 6):
+        put("row", timestamp=hour(number))
+    expire(1)
+    with pytest.raises(OffsetOutOfRangeError, match="time range"):
+        topic.scan(hour(4), hour(7))
+    assert topic.scan(hour(6)).count() == 1
+
+
+def test_an_export_raises_at_a_deleted_start(
+    cluster: sl.Cluster, hours: sl.Topic, expire: Callable[[int], object], tmp_path: Path
+) -> None:
+    expire(5)
+    export = cluster.export(f"{hours.name}-files", hours.name, tmp_path, schema={"n": pa.int64()}, start=hour(1))
+    with pytest.raises(sl.JobError, match="time range"):
+        export.run(until="latest")
+
+
 def test_deleted_records_beyond_limit_are_not_reported(cluster: sl.Cluster, twenty: sl.Topic) -> None:
     cluster.admin().delete_records({(twenty.name, 1): 3})
     assert twenty.scan(0, limit=2).count() == 2

@@ -125,6 +125,12 @@ ITEM = {"$dynamicAnchor": "item", "type": "integer", "minimum": 0}
     ("x", "keywords", "values"),
     [
         ({"type": "string", "pattern": r"^(?!tmp)(\w)\1"}, {}, ["aab", "abb", "tmp", "ttt"]),
+        ({"type": "string", "pattern": r"^\<\w+\>$", "examples": "<b>"}, {}, ["<a>", "a"]),
+        (
+            {"$ref": "#/definitions/Page<Größe 1>"},
+            {"definitions": {"Page<Größe 1>": {"type": "integer", "minimum": 1}}},
+            [1, 0],
+        ),
         ({"type": "string", "maxLength": 1}, {}, ["\U0001f375", "e\u0301", ""]),
         ({"type": "number", "multipleOf": 0.5, "exclusiveMaximum": 2}, {}, [1.5, 1.25, 2.0]),
         ({"type": "array", "items": {"type": "number"}, "uniqueItems": True}, {}, [[1.0, 2.0], [1.0, 1.0]]),
@@ -158,17 +164,22 @@ def test_validation_agrees_with_the_reference_implementation(
     assert [not send(topic, "json-schema", {"x": value}) for value in values] == expected
 
 
+def test_a_hyphen_after_a_class_escape_is_literal(topic: Subject) -> None:
+    topic.register(with_x({"type": "string", "pattern": r"^[\w-\.]+@shop$"}), "JSON")
+    assert len(send(topic, "json-schema", {"x": "ada-b.c@shop"}, {"x": "ada b@shop"})) == 1
+
+
 def test_a_price_is_a_multiple_of_a_cent(topic: Subject) -> None:
     topic.register(with_x({"type": "number", "multipleOf": 0.01}), "JSON")
     assert send(topic, "json-schema", *({"x": cents / 100} for cents in range(3000))) == []
     assert len(send(topic, "json-schema", {"x": 19.995})) == 1
 
 
-def test_nested_one_of_is_validated_without_exponential_blowup(topic: Subject) -> None:
+def test_nested_one_of_is_rejected_without_exponential_blowup(topic: Subject) -> None:
     choices = {f"d{n}": {"oneOf": [{"$ref": f"#/definitions/d{n + 1}"}] * 2} for n in range(40)}
     topic.register(with_x({"$ref": "#/definitions/d0"}, definitions={**choices, "d40": {}}), "JSON")
     [error] = send(topic, "json-schema", {"x": 1})
-    assert 'does not satisfy "oneOf"' in error
+    assert "too complex to check" in error
 
 
 def test_maps_and_dates_round_trip_and_infinity_fails_its_row(topic: Subject) -> None:

@@ -79,6 +79,16 @@ def test_chart_follows_the_result_and_shows_errors(own: sl.Cluster, run: sl.View
     until("the chart recovers", lambda: notebook.outputs == [30])
 
 
+def test_closing_the_cluster_keeps_the_last_drawing(own: sl.Cluster, notebook: Notebook) -> None:
+    order(own, 5)
+    run = own.view("total", "SELECT sum(amount)::BIGINT AS total FROM orders").start()
+    run.catch_up(30)
+    run.show(total)
+    own.close()
+    until("the thread ends", lambda: not chart_threads())
+    assert notebook.outputs == [5]
+
+
 def test_chart_shows_why_its_view_has_failed(own: sl.Cluster, notebook: Notebook) -> None:
     order(own, 5)
     query = "SELECT if(sum(amount) > 5, error('too much'), sum(amount)) AS total FROM orders"

@@ -65,6 +65,25 @@ fn read_optional(path: Option<&Path>) -> Result<String, String> {
     }
 }
 
+/// Removes the indentation that the AWS CLI ignores, but `aws-config` rejects. Nested settings keep theirs.
+fn unindented(text: &str) -> String {
+    // The indentation of the last setting, if it has no value and can therefore contain others.
+    let mut parent_indent = None;
+    let lines = text.lines().map(|line| {
+        let content = line.trim();
+        let indent = line.len() - line.trim_start().len();
+        if content.is_empty() || content.starts_with(['#', ';']) {
+            return "";
+        }
+        if parent_indent.is_some_and(|parent| indent > parent) {
+            return line;
+        }
+        parent_indent = content.split_once('=').filter(|(_, value)| value.is_empty()).map(|_| indent);
+        content
+    });
+    lines.collect::<Vec<_>>().join("\n")
+}
+
 /// One profile. It has no `Debug`, because it contains secrets.
 pub(super) struct AwsProfile {
     name: String,
@@ -76,8 +95,8 @@ impl AwsProfile {
     /// Extracts a profile from the contents of both files. Returns `None` if neither defines it.
     pub(super) fn parse(name: &str, credentials_file: &str, config_file: &str) -> Result<Option<AwsProfile>, String> {
         let files = EnvConfigFiles::builder()
-            .with_contents(EnvConfigFileKind::Config, config_file)
-            .with_contents(EnvConfigFileKind::Credentials, credentials_file)
+            .with_contents(EnvConfigFileKind::Config, unindented(config_file))
+            .with_contents(EnvConfigFileKind::Credentials, unindented(credentials_file))
             .build();
 
         // The files are already in memory, so loading them never waits.
@@ -85,7 +104,8 @@ impl AwsProfile {
         let environment = Env::from_slice(&[]);
         let loaded = aws_config::profile::load(&file_system, &environment, &files, Some(name.to_owned().into()));
         let loaded = loaded.now_or_never().ok_or("the AWS profiles were not loaded")?;
-        let profiles = loaded.map_err(|error| format!("cannot read the AWS profiles: {}", describe(&error)))?;
+        let profiles =
+            loaded.map_err(|error| format!("cannot read AWS's config or credentials file: {}", describe(&error)))?;
         Ok(profiles.get_profile(name).is_some().then(|| AwsProfile { name: name.to_owned(), files, profiles }))
     }
 
@@ -175,6 +195,12 @@ mod tests {
         assert_eq!(profile.access_key(), Some(expected));
         assert_eq!(profile.get("region"), Some("outer"));
         assert_eq!(profile.endpoint(), Some("url"));
+    }
+
+    #[test]
+    fn settings_may_be_indented() {
+        let config = "[default]\n  s3 =\n    region = inner\n  region = outer\n\toutput = json\n";
+        assert_eq!(AwsProfile::parse("default", "", config).unwrap().unwrap().get("region"), Some("outer"));
     }
 
     #[test]

@@ -40,7 +40,8 @@ pub(crate) fn create_topics(
 ) -> PyResult<Call> {
     let configs: BTreeMap<_, _> = configs.into_iter().collect();
     if let Some(count) = configs.get("partitions") {
-        return Err(PyTypeError::new_err(format!("partitions is not a topic config: use num_partitions={count}")));
+        let advice = format!("use num_partitions={count} in create_topic, or {{name: {count}}} in create_topics");
+        return Err(PyTypeError::new_err(format!("partitions is not a topic config: {advice}")));
     }
     let topics = topics.into_iter().map(|(name, partitions)| NewTopic {
         replication_factor,

@@ -7,15 +7,19 @@
 //! | `parts` | flattening a schema into a conjunction of constraints |
 //! | [`compatibility`] | checking that all values of one schema are valid under another |
 //! | `validate` | validation of a single value |
+//! | `complexity` | rejecting schemas that are too slow to validate |
+//! | `spelling` | common nonstandard spellings |
 //! | `pattern` | regular expressions, for compatibility checks |
 //! | `limits` | comparing length, size, range and pattern constraints |
 
 mod anchors;
 pub mod check;
 pub mod compatibility;
+mod complexity;
 mod limits;
 mod parts;
 mod pattern;
+mod spelling;
 mod validate;
 
 use serde_json::Value;

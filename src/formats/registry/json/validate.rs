@@ -8,8 +8,10 @@ use std::sync::Arc;
 
 use jsonschema::{Draft, PatternOptions, Registry, Retrieve, Uri, Validator};
 use parking_lot::RwLock;
-use serde_json::Value;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
 
+use super::spelling::standardized;
 use super::{JsonSchema, Node};
 use crate::document::{Document, address};
 use crate::error::SchemaViolation;
@@ -90,6 +92,9 @@ impl JsonSchema {
     }
 
     fn compile(&self, node: Node<'_>) -> Result<Validator, String> {
+        if self.is_too_complex() {
+            return Err("it is too complex to check: use fewer nested choices".to_owned());
+        }
         let root = self.documents[node.document].1.root();
         let pointer = pointer_to(node.value, root).ok_or("the subschema is not part of its document")?;
         let references = References(JsonSchema { validators: Validators::default(), ..self.clone() });
@@ -99,15 +104,20 @@ impl JsonSchema {
         let default_draft = if has_newer_keywords { Draft::Draft202012 } else { Draft::Draft7 };
         let draft = Some(default_draft.detect(root)).filter(|draft| *draft != Draft::Unknown).unwrap_or(default_draft);
 
+        let root = standardized(root);
         let registry =
-            Registry::new().draft(draft).retriever(references).add(BASE_URI, draft.create_resource_ref(root));
+            Registry::new().draft(draft).retriever(references).add(BASE_URI, draft.create_resource_ref(&root));
         let registry = registry.and_then(|registry| registry.prepare()).map_err(|error| error.to_string())?;
         let options = jsonschema::options()
             .with_draft(draft)
             .with_registry(&registry)
             .should_validate_formats(false)
+            .without_content_encoding_support("base64")
+            .without_content_media_type_support("application/json")
             .with_pattern_options(PatternOptions::fancy_regex().size_limit(MAX_PATTERN_BYTES));
-        options.build_at(BASE_URI, &pointer).map_err(|error| error.to_string())
+        // A referenced schema is not checked against the metaschema, so a malformed annotation blocks no values.
+        let fragment = utf8_percent_encode(&pointer, NON_ALPHANUMERIC).to_string().replace("%2F", "/");
+        options.build(&json!({ "$ref": format!("{BASE_URI}#{fragment}") })).map_err(|error| error.to_string())
     }
 }
 
@@ -147,7 +157,7 @@ impl Retrieve for References {
             .filter(|index| is_named(&documents[*index].0))
             .max_by_key(|index| documents[*index].0.len());
         let index = named.or_else(|| self.0.document(uri.strip_prefix(BASE_URI).unwrap_or(&uri)));
-        Ok(documents[index.ok_or("it is not one of the schema's references")?].1.root().clone())
+        Ok(standardized(documents[index.ok_or("it is not one of the schema's references")?].1.root()))
     }
 }
 

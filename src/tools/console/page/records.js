@@ -90,7 +90,10 @@ export function showRecords(place, { name, parameters, signal }) {
   let isSubmitted = false;
   signal.addEventListener("abort", () => reading.abort());
 
-  const link = (record) => h("a", { href: address(path, { ...current, record: placeOf(record) }) }, number(record.offset));
+  const addressOf = (record) => address(path, { ...current, record: placeOf(record) });
+  // A row can outlive the URL that it was listed for, as when Live is paused, so a click updates its link.
+  const link = (record) =>
+    h("a", { href: addressOf(record), onclick: (event) => (event.currentTarget.href = addressOf(record)) }, number(record.offset));
   const list = table({
     label: "Records",
     id: placeOf,
@@ -210,6 +213,7 @@ export function showRecords(place, { name, parameters, signal }) {
       fill(summary, results.found && `${results.summary} (incomplete)`);
       fill(pages);
       report(failure, error);
+      failure.append(h("button", { type: "button", onclick: () => start(false) }, "Try again"));
     }
     keepFocus(status, () => stop.remove());
   }
