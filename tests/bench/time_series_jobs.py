@@ -1,6 +1,6 @@
 """Compares time series pipelines and `merge(time=...)` with polars on Parquet. Prints a table.
 
-time_series_jobs.py [--rows COUNT]... [--only JOB]... [--runs COUNT]
+time_series_jobs.py [--write] [--rows COUNT]... [--only JOB]... [--runs COUNT]
 
 The input is COUNT ticks of 200 symbols: four quotes for each trade, as Avro with zstd in 4 partitions. The default is
 3 and 30 million rows. Each figure is the CPU time of this process, which also runs the broker, so it includes the
@@ -129,6 +129,7 @@ def measure(count: int, jobs: list[str], runs: int) -> list[list[str]]:
 if __name__ == "__main__":
     all_jobs = ["as-of", "average", "merge"]
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--write", action="store_true", help="replace the table in the docs")
     parser.add_argument("--rows", type=int, action="append")
     parser.add_argument("--only", choices=all_jobs, action="append")
     parser.add_argument("--runs", type=int, default=RUNS)
@@ -137,4 +138,4 @@ if __name__ == "__main__":
     heads = ["CPU seconds", "Rows", "polars on Parquet", "In process", "Over a socket", "In process relative to polars"]
     counts = given.rows or [3_000_000, 30_000_000]
     figures = [row for count in counts for row in measure(count, given.only or all_jobs, given.runs)]
-    publish("time-series-jobs", table(heads, figures), write=False)
+    publish("time_series_jobs", table(heads, figures), write=given.write)
