@@ -228,7 +228,7 @@ class ReadOptions(TypedDict, total=False):
 class ScanOptions(ReadOptions, total=False):
     """Keyword arguments that shorthand methods such as `Topic.head` forward to `Topic.scan`."""
 
-    start: Position
+    start: Position | None
     end: Position
     keys: Keys | None
     headers: bool

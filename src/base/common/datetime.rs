@@ -49,6 +49,8 @@ pub struct ParsedInstant {
     pub nanos: i128,
     /// Whether the rounding lost no digits.
     pub is_exact: bool,
+    /// Whether the text names second 60, which a timestamp cannot represent.
+    pub is_leap_second: bool,
     /// Whether the text has a time of day.
     pub has_time: bool,
     /// Whether the text has a time zone.
@@ -67,20 +69,21 @@ pub fn parse_iso(text: &str) -> Option<ParsedInstant> {
     let [year, month, day] = field_ranges.map(|range| digits(date.get(range.clone())?, range.len()));
     let day = NaiveDate::from_ymd_opt(year? as i32, month? as u32, day? as u32)?;
 
-    let TimeOfDay { seconds, fraction, has_zone } =
+    let TimeOfDay { seconds, is_leap_second, fraction, has_zone } =
         if time.is_empty() { TimeOfDay::default() } else { parse_time(time)? };
     let seconds = day.and_time(NaiveTime::MIN).and_utc().timestamp() + seconds;
     // Pad or truncate the fraction to nine digits, which makes it a number of nanoseconds.
     let nanos = fraction.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'));
     let is_exact = fraction.bytes().skip(9).all(|digit| digit == b'0');
     let nanos = i128::from(seconds) * NANOS_PER_SECOND + i128::from(nanos);
-    Some(ParsedInstant { nanos, is_exact, has_time: !time.is_empty(), has_zone })
+    Some(ParsedInstant { nanos, is_exact, is_leap_second, has_time: !time.is_empty(), has_zone })
 }
 
 #[derive(Default)]
 struct TimeOfDay<'a> {
     /// The seconds since midnight UTC.
     seconds: i64,
+    is_leap_second: bool,
     /// The digits after the decimal separator.
     fraction: &'a str,
     has_zone: bool,
@@ -114,6 +117,7 @@ fn parse_time(text: &str) -> Option<TimeOfDay<'_>> {
     let offset_minutes = parse_zone(zone.trim_start())?;
     Some(TimeOfDay {
         seconds: (hour * 60 + minute - offset_minutes) * 60 + second,
+        is_leap_second: second == 60,
         fraction,
         has_zone: !zone.is_empty(),
     })

@@ -52,7 +52,8 @@ impl Dates {
         let text = strandline_json::raw::string(string)?;
         // Without dashes, a string of digits is more likely to be an ID.
         let has_dashes = text.as_bytes().get(4) == Some(&b'-');
-        let instant = datetime::parse_iso(&text).filter(|instant| has_dashes && instant.is_exact)?;
+        let instant =
+            datetime::parse_iso(&text).filter(|instant| has_dashes && instant.is_exact && !instant.is_leap_second)?;
 
         self.has_time |= instant.has_time;
         self.has_zone |= instant.has_zone;

@@ -98,7 +98,7 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
         Timestamp(unit, _) => Parse::new(parse_epoch_number, move |text| moment::timestamp(text, unit)),
-        Date32 => Parse::new(parse_epoch_number, move |text| moment::days(text)),
+        Date32 => Parse::new(parse_epoch_number, moment::days),
         Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond)),
         Time32(unit) | Time64(unit) => Parse::new(integer, move |text| moment::time_of_day(text, unit)),
         Duration(unit) => Parse::new(integer, move |text| moment::duration(text, unit)),

@@ -130,7 +130,7 @@ def test_our_queue(bootstrap: str) -> Transcript:
             for number in range(40):
                 producer.send(topic, str(number), key=str(number))
         with ThreadPoolExecutor(1) as pool, client.queue(topic, group_id=topic) as queue:
-            running = pool.submit(queue.run, handle, workers=8, retries=2, backoff=0.05, dead_letter=dead)
+            running = pool.submit(queue.process, handle, workers=8, retries=2, backoff=0.05, dead_letter=dead)
             until("all jobs are decided", lambda: running.done() or queue.counts.accepted + queue.counts.rejected >= 40)
             queue.stop()
             worked = running.result()

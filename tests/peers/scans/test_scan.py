@@ -66,7 +66,9 @@ def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str) -> Transcript:
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "ranges may include rows")
         found = [[plain(client.topic(topic).scan(start=start).ranges) for start in starts]]
-        found.append([plain(client.topic(topic).scan(end=end).ranges) for end in starts])
+        # An end must name every partition that has records.
+        ends = [{0: 30, 1: 35, 2: 30} if start == {1: 35} else start for start in starts]
+        found.append([plain(client.topic(topic).scan(end=end).ranges) for end in ends])
     between = client.topic(topic).scan(start=moment, end=moment + dt.timedelta(seconds=9), columns=["offset", "key"])
     found.append([rows(between), between.count()])
     parts = client.topic(topic).scan(columns=["partition", "offset"]).splits(4)
@@ -119,7 +121,7 @@ def test_deleted_records_are_reported(bootstrap: str) -> Transcript:
         except sl.KafkaError as error:
             found.append([type(error).__name__, str(error)])
     after = client.topic(topic).scan(columns=["offset", "value"])
-    found += [plain(after.ranges), rows(after), after.count(), plain(client.topic(topic).scan(start=2, end=10).ranges)]
+    found += [plain(after.ranges), rows(after), after.count(), plain(client.topic(topic).scan("earliest", 10).ranges)]
     try:
         client.topic("scan-nowhere").scan()
     except sl.KafkaError as error:

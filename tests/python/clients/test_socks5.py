@@ -189,12 +189,13 @@ def test_error_blames_a_proxy_that_is_down(cluster: sl.Cluster, closed_port: int
 def test_error_blames_a_proxy_that_does_not_respond(cluster: sl.Cluster) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
-        assert f"proxy {address} failed: no response within 150 ms" in failure(cluster.bootstrap_servers, address)
+        error = failure(cluster.bootstrap_servers, address)
+    assert f"proxy {address} accepts connections, but did not connect to this address: no response" in error
 
 
 def test_error_blames_a_broker_that_is_down(proxy: Proxy, closed_port: int) -> None:
     error = failure(f"{HIDDEN}:{closed_port}", proxy.url)
-    assert f"{HIDDEN}:{closed_port}: the SOCKS5 proxy {proxy.address} is running, but cannot reach" in error
+    assert f"{HIDDEN}:{closed_port}: the SOCKS5 proxy {proxy.address} accepts connections, but" in error
     assert "connection refused" in error
 
 

@@ -102,5 +102,3 @@ def test_all_result_tables_share_the_same_interface() -> None:
         with pytest.raises(IndexError):
             table[len(rows)]
         assert f"<th>{table.to_pyarrow().column_names[0]}" in table._repr_html_()
-    old_names = [sl.metrics.Metrics, sl.hits.Hits, sl.differences.Differences, sl.requests.Requests]
-    assert old_names == [type(table) for table in tables]

@@ -78,7 +78,7 @@ def test_names_differing_only_in_case_fail_only_if_sql_reads_them(cluster: sl.Cl
     assert written(cluster, column="id") == [1]
     with pytest.raises(sl.PipelineError, match="SQL treats as the same name"):
         step(cluster, "SELECT Labels.Env FROM events", {"id": 2})
-    with pytest.warns(UserWarning, match=r"labels\.Env refers to the column labels\.env"):
+    with pytest.raises(ValueError, match=r"labels\.Env would refer to the column labels\.env"):
         cluster.topic("in").to_duckdb(value_format="json")
 
 

@@ -98,9 +98,9 @@ def test_dataframe_is_sent_as_json_schema(cluster: sl.Cluster, registry: SchemaR
             "tags": ["a", None],
             "to": {"city": "x"},
         }
-        assert second == {"price": None, "at": None, "day": None, "tags": [], "to": {"city": None}}
+        assert second == {"id": 2, "price": None, "at": None, "day": None, "tags": [], "to": {"city": None}}
         # The same columns, or a subset of them, reuse the registered schema.
-        assert send(frame.select("id", "price"), key="id")[2:] == [{"price": 1.5}, {"price": None}]
+        assert send(frame.select("id", "price"), key="id", keep=False)[2:] == [{"price": 1.5}, {"price": None}]
         assert registry.get_versions("as-json-value") == [1]
         assert send(frame.select("price", note=pl.lit("x")))[-1] == {"price": None, "note": "x"}
         assert registry.get_versions("as-json-value") == [1, 2]
