@@ -20,7 +20,7 @@ use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::kinds::TopicsArgument;
 use strandline_python_runtime::lost_records::Reporting;
 use strandline_python_runtime::tokens::PyTokenProvider;
-use strandline_python_runtime::{ProcessLocal, arg, convert, errors, kinds};
+use strandline_python_runtime::{ProcessLocal, arg, convert, kinds};
 use strandline_python_source::brokers::UncleanStopError;
 use strandline_python_source::settings::Config;
 use strandline_python_source::{CLOSE_CLIENTS, ClusterSource, PickleReduction, SourceHandle, store_keys};
