@@ -81,6 +81,6 @@ def test_error_blames_the_broker_when_ssh_cannot_connect(tunnel: tuple[str, Path
         address = f"127.0.0.1:{closed.getsockname()[1]}"
         with (
             sl.Producer(address, socks5_proxy=proxy, max_block_ms=500) as producer,
-            pytest.raises(sl.KafkaError, match=f"{address}: the SOCKS5 proxy {proxy} is running, but cannot reach"),
+            pytest.raises(sl.KafkaError, match=f"{address}: the SOCKS5 proxy {proxy} accepts connections, but"),
         ):
             producer.send("orders", "tea")

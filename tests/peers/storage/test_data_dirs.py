@@ -70,13 +70,17 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
         found += [scan.ranges, scan.count(), pa.table(scan)]
     for seconds in (0, 7, 1_500, 3_999, 5_000):
         start = dt.datetime.fromtimestamp(FIRST / 1000 + seconds, dt.timezone.utc)
-        scan = topic.scan(start=start, limit=3, columns=["partition", "offset", "timestamp", "key"])
+        try:
+            scan = topic.scan(start=start, limit=3, columns=["partition", "offset", "timestamp", "key"])
+        except sl.errors.OffsetOutOfRangeError as error:
+            found.append(str(error))
+            continue
         with warnings.catch_warnings():
             warnings.filterwarnings("ignore", "ranges may include rows")
             found += [scan.ranges, scan.to_pyarrow()]
     with warnings.catch_warnings():
         # Some topics do not contain these offsets.
-        warnings.filterwarnings("ignore", "end offset|.*the requested range is incomplete|topic .* is compacted")
+        warnings.filterwarnings("ignore", "end offset|topic .* is compacted")
         scan = topic.scan(start=2_345, end=2_350, columns=["offset", "key"])
     found += [scan.ranges, scan.to_pyarrow()]
     return found

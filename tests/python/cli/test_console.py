@@ -296,7 +296,7 @@ def test_keys_and_values_with_schemas_are_shown_as_json(browser: webdriver.Chrom
         producer.send("orders", b"\0\0\0\x07\xcfgarbage", key=(7).to_bytes(8, "big"))
         producer.flush()
         frame = pl.DataFrame({"key": [key], "id": [1]})
-        assert producer.send_table("orders", frame, key="key", value_format="avro").rows == 1
+        assert producer.send_table("orders", frame, key="key", keep=False, value_format="avro").rows == 1
         page = Page(browser, console.url)
         page.open("#/topics/orders")
         page.see("2 records")

@@ -115,7 +115,7 @@ def spark(needs: Callable[[str], None]) -> Iterator[Any]:
 @pytest.mark.timeout(900)
 @pytest.mark.peer
 def test_spark_reads_a_topic(spark: Any, cluster: sl.Cluster, scan: sl.Scan) -> None:
-    reader = spark.read.format("strandline").options(bootstrap_servers=cluster.bootstrap_servers, value="json")
+    reader = spark.read.format("strandline").options(bootstrap_servers=cluster.bootstrap_servers, value_format="json")
     table = reader.load(scan.topic).toArrow()
     assert by_id(table) == ROWS
     assert table["key"][0].as_py().startswith(b"\xff")
