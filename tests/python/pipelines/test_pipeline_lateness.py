@@ -85,7 +85,7 @@ def test_a_row_for_a_closed_window_raises_before_any_commit(cluster: sl.Cluster)
     assert run(cluster) == [100]
     send(cluster, [2100, 3100, 200])
 
-    with pytest.raises(sl.PipelineError, match=r"offset 4 of in-0, because it is late .* lateness=.* reset\(clear"):
+    with pytest.raises(sl.PipelineError, match=r"offset 4 of in-0, because it is late .* reset\(clear.* lateness="):
         run(cluster, batch_rows=1)
     assert written(cluster) == [100]
     assert pipeline(cluster).status().lag == 3
