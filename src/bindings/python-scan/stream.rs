@@ -514,6 +514,7 @@ impl NativeStream {
         let mut follow = inner.lock_reader(py)?;
         let moved = runtime::wait(py, async { follow.seek(&offsets) })?;
         inner.positions.lock().clone_from(follow.positions());
+        inner.is_at_end.store(false, Ordering::Release);
         moved.map_err(errors::client)
     }
 

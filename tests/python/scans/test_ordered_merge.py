@@ -126,6 +126,14 @@ def test_abandoned_merge_returns_its_buffered_rows_to_the_streams(own: sl.Cluste
     assert next(b)["ts"].to_pylist() == [4]
 
 
+def test_a_stream_that_was_moved_back_is_no_longer_at_its_end(own: sl.Cluster) -> None:
+    send(own, "a", [1])
+    stream = bounded(own, "a")
+    assert len(list(stream)) == 1
+    stream._native.seek({0: 0})
+    assert not stream._native.is_at_end
+
+
 def test_closing_a_stream_ends_its_rows_and_keeps_its_positions(own: sl.Cluster) -> None:
     send(own, "a", [1, 3, 5])
     send(own, "b", [2, 4])

@@ -63,9 +63,10 @@ def test_many_schemas_are_fetched_concurrently(cluster: sl.Cluster, is_sampled: 
 
 
 @pytest.mark.parametrize("closes_silently", [False, True])
-def test_schemas_are_fetched_over_one_connection(cluster: sl.Cluster, closes_silently: bool) -> None:
+def test_schemas_are_fetched_over_reused_connections(cluster: sl.Cluster, closes_silently: bool) -> None:
     ports = []
     with registry(lambda request: ports.append(request.client_address[1]), closes_silently=closes_silently) as url:
         round_trip(cluster, f"connection-reuse-{closes_silently}", url, [1, 2, 3, 4, 5])
     assert len(ports) >= 5
-    assert (len(set(ports)) > 1) == closes_silently
+    # A connection returns to the pool in the background, so an immediate request can open another.
+    assert len(set(ports)) > 1 if closes_silently else len(set(ports)) < len(ports)
