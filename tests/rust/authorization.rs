@@ -85,7 +85,7 @@ impl Server {
             transport: TcpTransport::shared(),
             metrics: Metrics::default(),
             file_system: Arc::new(fs.clone()),
-            sync_metadata: false,
+            is_durable: false,
             cluster_id: None,
             controller_listener: None,
             voters: Vec::new(),

@@ -117,7 +117,9 @@ impl Shutdown {
         receiver.await.ok().map(|result| result.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
-    fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
+    /// Starts supervised work on a blocking thread, without waiting for it. [`Shutdown::finish`] waits for it.
+    #[track_caller]
+    pub fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         let mut tasks = self.tasks.lock();
         while tasks.try_join_next().is_some() {}
         tasks.spawn_blocking(self.supervisor.supervise_blocking(work));

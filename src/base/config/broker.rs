@@ -246,8 +246,10 @@ keys! {
     LOG_FLUSH_INTERVAL_MESSAGES: Long = "log.flush.interval.messages", (i64::MAX), AtLeast(1), High, Honoured, ClusterWide;
     /// Default `flush.ms` for topics. Falls back to `log.flush.scheduler.interval.ms`.
     LOG_FLUSH_INTERVAL_MS: Option<Ms> = "log.flush.interval.ms", (null), Any, High, Honoured, ClusterWide;
-    /// How often the broker checks for logs that need an fsync.
+    /// Default `flush.ms` for topics, unless `log.flush.interval.ms` is set.
     LOG_FLUSH_SCHEDULER_INTERVAL_MS: Ms = "log.flush.scheduler.interval.ms", (i64::MAX), Any, High, Honoured;
+    /// Default `write.caching` for topics, including internal topics. Strandline only.
+    LOG_WRITE_CACHING: Bool = "log.write.caching", (false), Any, High, Honoured, ClusterWide;
     /// Default `index.interval.bytes` for topics.
     LOG_INDEX_INTERVAL_BYTES: Bytes = "log.index.interval.bytes", (4 * KIB), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Default `segment.index.bytes` for topics.

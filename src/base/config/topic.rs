@@ -67,12 +67,10 @@ keys! {
     /// How long a removed segment stays on disk with a `.deleted` suffix.
     FILE_DELETE_DELAY_MS: Ms = "file.delete.delay.ms", (MINUTE), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_SEGMENT_DELETE_DELAY_MS.name())];
-    /// Number of records between fsyncs. The default leaves flushing to the operating system and relies on replication
-    /// for durability.
+    /// With `write.caching`, the number of unsynced records at which acknowledgements wait for an fsync.
     FLUSH_MESSAGES: crate::value::Long = "flush.messages", (i64::MAX), AtLeast(1), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_FLUSH_INTERVAL_MESSAGES.name())];
-    /// Maximum time between fsyncs. The default leaves flushing to the operating system and relies on replication for
-    /// durability.
+    /// With `write.caching`, the maximum time before a record is fsynced.
     FLUSH_MS: Ms = "flush.ms", (i64::MAX), AtLeast(0), Medium, Honoured, ClusterWide,
         synonyms [from(b::LOG_FLUSH_INTERVAL_MS.name()), from(b::LOG_FLUSH_SCHEDULER_INTERVAL_MS.name())];
     /// Replicas throttled by `follower.replication.throttled.rate`.
@@ -188,4 +186,7 @@ keys! {
     /// Whether an out-of-sync replica can become leader as a last resort. This can cause data loss.
     UNCLEAN_LEADER_ELECTION_ENABLE: Bool = "unclean.leader.election.enable", (false), Any, Medium, Honoured, ClusterWide,
         synonyms [from(b::UNCLEAN_LEADER_ELECTION_ENABLE.name())];
+    /// Whether records are acknowledged before they are on disk. A power loss can then lose them. Strandline only.
+    WRITE_CACHING: Bool = "write.caching", (false), Any, Medium, Honoured, ClusterWide,
+        synonyms [from(b::LOG_WRITE_CACHING.name())];
 }

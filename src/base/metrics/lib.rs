@@ -23,14 +23,10 @@ pub mod traffic;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use connections::ConnectionMetrics;
 use requests::RequestMetrics;
 use traffic::TopicMetrics;
-
-/// An append or a request that blocks its thread for longer than this counts as a stall.
-pub const STALL: Duration = Duration::from_millis(50);
 
 /// A handle to one broker's event counters. The default records nothing.
 #[derive(Debug, Clone, Default)]
@@ -63,11 +59,9 @@ pub struct BrokerCounters {
     pub isr_shrinks: MonotonicCounter,
     /// How often a replica joined the ISR of a partition that this broker leads.
     pub isr_expands: MonotonicCounter,
-    /// The appends that took longer than [`STALL`].
+    /// The appends that took longer than [`STALL`](strandline_common::disk_health::STALL).
     pub append_stalls: MonotonicCounter,
-    /// The segment fsyncs that took longer than [`STALL`].
-    pub sync_stalls: MonotonicCounter,
-    /// How often a request blocked its thread for longer than [`STALL`].
+    /// How often a request blocked its thread for longer than [`STALL`](strandline_common::disk_health::STALL).
     pub request_stalls: MonotonicCounter,
     /// Partition leader elections while this node was the active controller.
     pub elections: MonotonicCounter,

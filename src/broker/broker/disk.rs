@@ -15,29 +15,26 @@
 //! every read error ([`ErrorReportingFs`](strandline_log::fs::watched::ErrorReportingFs)).
 //!
 //! A stalled disk returns no error. A broker with peers therefore syncs a small file periodically
-//! ([`DiskLatencyProbe`]), unless other writes are making progress. The broker asks to be fenced while that sync or an
-//! append takes too long (`lifecycle`).
+//! ([`DiskLatencyProbe`]), unless other writes are making progress. The broker asks to be fenced while its
+//! [`DiskMonitor`] finds the disk hung (`lifecycle`).
 
 use std::io::{self, IoSlice};
 use std::sync::Arc;
 use std::time::Duration;
 
+use strandline_common::disk_health::DiskMonitor;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_log::disk_space::{DiskSpace, DiskSpaceReserve};
 use strandline_log::fs::watched::ErrorReportingFs;
 use strandline_log::fs::{OpenMode, SharedFs};
-use strandline_replica::ReplicaManager;
 use tokio::sync::watch;
 
 use super::Broker;
 use super::lifecycle::BrokerLifecycle;
-use super::node::LocalNode;
 use super::partitions::LocalPartitions;
 
 /// The file that the probe writes. Its content is irrelevant.
 const PROBE_FILE: &str = ".disk-probe";
-/// The disk counts as stalled once a single write has taken this long.
-pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(10);
 /// The interval between disk probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -116,9 +113,10 @@ impl DiskLatencyProbe {
     /// Writes and syncs the probe's file once.
     pub(super) async fn probe(&self) {
         let fs = self.fs.clone();
-        let replicas = self.partitions.replicas.clone();
-        let path = replicas.root().join(PROBE_FILE);
+        let monitor = self.partitions.node.disk.clone();
+        let path = self.partitions.replicas.root().join(PROBE_FILE);
         let write = move || -> io::Result<()> {
+            let _timer = monitor.time_sync(0);
             let file = fs.open(&path, OpenMode::Create)?;
             file.write_at(0, &mut [IoSlice::new(b"\n")])?;
             file.sync()
@@ -126,14 +124,8 @@ impl DiskLatencyProbe {
 
         // An error still shows that the disk responds, so ignore it. Record writes determine whether the disk has
         // failed.
-        let _ = self.partitions.node.shutdown.blocking(move || replicas.time_write(write)).await;
+        let _ = self.partitions.node.shutdown.blocking(write).await;
     }
-}
-
-/// Returns whether an append or a probe has been waiting for the disk for at least [`STALL_THRESHOLD`].
-pub(super) fn has_hung_write(node: &LocalNode, replicas: &ReplicaManager) -> bool {
-    // If the data directory is in an object store, the append may be waiting for the network.
-    node.bucket.is_none() && replicas.longest_pending_write() >= STALL_THRESHOLD
 }
 
 /// Publishes a description of the most recent failed read or write.
@@ -141,10 +133,11 @@ pub(super) fn has_hung_write(node: &LocalNode, replicas: &ReplicaManager) -> boo
 pub(super) struct LogDirFailureChannel(Arc<watch::Sender<Option<String>>>);
 
 impl LogDirFailureChannel {
-    /// Wraps a file system so that it reports its failures to this channel and respects the disk space reserve.
-    pub(super) fn watch(&self, inner: SharedFs, disk_space: Arc<DiskSpace>) -> SharedFs {
+    /// Wraps a file system so that it reports its failures to this channel and its latency to `monitor`, and
+    /// respects the disk space reserve.
+    pub(super) fn watch(&self, inner: SharedFs, disk_space: Arc<DiskSpace>, monitor: Arc<DiskMonitor>) -> SharedFs {
         let failures = self.clone();
-        ErrorReportingFs::with_disk_space(inner, disk_space, move |path, error| {
+        ErrorReportingFs::with_disk_space(inner, disk_space, monitor, move |path, error| {
             failures.0.send_replace(Some(format!("{}: {error}", path.display())));
         })
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
+use strandline_common::disk_health::{DiskHealth, HUNG_AFTER};
 use strandline_common::ids::{Offset, Uuid};
 use strandline_config::broker as key;
 use strandline_metadata::ApiError;
@@ -33,7 +34,6 @@ use strandline_security::nodes;
 use tokio::sync::Notify;
 
 use super::Broker;
-use super::disk::{self, STALL_THRESHOLD};
 use super::handover::LeaderDrains;
 use super::leadership::LeaderRedirects;
 use super::metadata::ClusterMetadata;
@@ -63,12 +63,6 @@ struct AwaitedOffset {
     outdated_at: Duration,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct AwaitedWrite {
-    number: u64,
-    first_seen_at: Duration,
-}
-
 /// The registration and heartbeat state of this broker incarnation.
 #[derive(Debug)]
 pub(super) struct BrokerLifecycle {
@@ -93,8 +87,6 @@ pub(super) struct BrokerLifecycle {
     is_handing_over: AtomicBool,
     /// The metadata offset that this broker must apply before it renews a lapsed lease, and when it is outdated.
     awaited_offset: Mutex<Option<AwaitedOffset>>,
-    /// The metadata log write that was pending at the last heartbeat, and when a heartbeat first saw it.
-    awaited_write: Mutex<Option<AwaitedWrite>>,
 }
 
 impl Broker {
@@ -144,7 +136,6 @@ impl BrokerLifecycle {
             is_recovering: AtomicBool::new(false),
             is_handing_over: AtomicBool::new(false),
             awaited_offset: Mutex::default(),
-            awaited_write: Mutex::default(),
         }
     }
 
@@ -503,29 +494,19 @@ impl BrokerLifecycle {
         contact.lag > 0 && contact.metadata_age.saturating_sub(contact.age) > health::max_age(&self.node.values())
     }
 
-    /// Returns whether a disk write has stalled. A stalled metadata log write is ignored on the active controller,
-    /// which could not record its own fencing.
+    /// Returns whether this broker must be fenced because its disk hangs. An active controller whose metadata log is
+    /// affected could not record its own fencing.
     fn is_disk_hung(&self) -> bool {
-        let now = self.node.socket_clock.monotonic();
-        let write = self.metadata.controller.awaited_write();
-        let has_other_brokers =
-            self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id));
-
-        let mut awaited = self.awaited_write.lock();
-        // Writes are numbered, so seeing the same number again means that the write is still pending.
-        *awaited = write.map(|number| match *awaited {
-            Some(known) if known.number == number => known,
-            _ => AwaitedWrite { number, first_seen_at: now },
-        });
-
-        let is_late = |since: Duration| now.saturating_sub(since) >= STALL_THRESHOLD;
-        let is_metadata_stalled =
-            awaited.is_some_and(|write| is_late(write.first_seen_at)) && !self.metadata.is_active_controller();
-        let is_hung = is_metadata_stalled || (has_other_brokers && disk::has_hung_write(&self.node, &self.replicas));
+        let may_be_fenced = if self.metadata.controller.is_waiting_for_disk() {
+            !self.metadata.is_active_controller()
+        } else {
+            self.metadata.read(|image| image.live_brokers().any(|broker| broker.id != self.node.id))
+        };
+        let is_hung = may_be_fenced && self.node.disk_health() == DiskHealth::Hung;
 
         let has_changed = self.node.is_disk_hung.send_if_modified(|hung| std::mem::replace(hung, is_hung) != is_hung);
         if has_changed && is_hung {
-            let seconds = STALL_THRESHOLD.as_secs();
+            let seconds = HUNG_AFTER.as_secs();
             tracing::error!("a disk write has not completed after {seconds} s: this broker is fenced until it does");
         }
         self.update_client_release();

@@ -10,6 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use strandline_bucket::ObjectStoreFs;
 use strandline_common::clock::SharedClock;
+use strandline_common::disk_health::{DiskHealth, DiskMonitor};
 use strandline_common::ids::{NodeId, Offset, Timestamp, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_config::{ConfigValues, broker as key};
@@ -45,6 +46,9 @@ pub struct LocalNode {
     pub rack: Option<Str>,
     /// The epoch of this broker's registration, or -1 before it is registered.
     pub(super) epoch: AtomicI64,
+    /// Whether the data directory outlives the broker. If not, acknowledgements do not wait for the disk.
+    pub(super) is_durable: bool,
+    pub(super) disk: Arc<DiskMonitor>,
     /// Whether the disk was stalled at the last heartbeat.
     pub(super) is_disk_hung: watch::Sender<bool>,
     /// Whether this broker's disk is stalled, or it is slow and has yet to apply its own handover.
@@ -80,6 +84,11 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
+    /// Returns the state of this node's disk. An object store counts as healthy, because its waits are for the network.
+    pub(super) fn disk_health(&self) -> DiskHealth {
+        if self.bucket.is_some() { DiskHealth::Healthy } else { self.disk.health() }
+    }
+
     /// Returns the broker's current configs.
     pub fn values(&self) -> Arc<ConfigValues> {
         self.values.borrow().clone()

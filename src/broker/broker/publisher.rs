@@ -418,7 +418,7 @@ impl MetadataPublisher {
         for topic_partitions in partitions.chunk_by(|a, b| a.id().topic == b.id().topic) {
             let topic = &topic_partitions[0].id().topic;
             let (values, _) = self.metadata.read(|image| plan::topic_values(image, &self.node.values(), topic));
-            let config = log_config(&values, &self.node.values());
+            let config = log_config(&values, &self.node);
             let throttled = ThrottledReplicaLists::from_config(&values);
             for partition in topic_partitions {
                 let index = partition.id().partition;

@@ -15,6 +15,7 @@ use futures_util::future::{BoxFuture, OptionFuture};
 use strandline_bucket::{BucketError, ObjectStoreFs};
 use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
+use strandline_common::disk_health::DiskMonitor;
 use strandline_common::shutdown::Shutdown;
 use strandline_common::transport::SharedTransport;
 use strandline_config::{ConfigError, ConfigValues, broker as key, bucket, listener, rules};
@@ -95,9 +96,9 @@ pub struct BrokerOptions {
     /// The cluster's initial voters, from `controller.quorum.voters` or the caller. If empty, the voters come from the
     /// formatted log directory or the bootstrap servers. Failing that, this node is the only voter.
     pub voters: Vec<QuorumNode>,
-    /// Whether metadata changes are synced to disk before they take effect. This is unnecessary if the data is deleted
-    /// when the broker stops.
-    pub sync_metadata: bool,
+    /// Whether records and metadata changes are synced to disk before they are acknowledged. This is unnecessary if the
+    /// data is deleted when the broker stops.
+    pub is_durable: bool,
     /// Overrides `object.store.url` as the store for remote segments and tables.
     pub object_store: Option<Store>,
     /// The factory for the service that writes Iceberg tables. If `None`, no tables are written.
@@ -148,7 +149,7 @@ impl Broker {
             // The data directory is in an object store, so claim it first. Dropping this future cancels the claim.
             let bucket = blocking(move || takeover::claim(&url, &claim_options, cancel)).await?;
 
-            let options = BrokerOptions { file_system: bucket.clone(), sync_metadata: true, ..options };
+            let options = BrokerOptions { file_system: bucket.clone(), is_durable: true, ..options };
             let broker = Broker::open_claimed(options, config, Some(bucket.clone())).await.map_err(|error| {
                 bucket.kill();
                 // If the store has failed too, its error is reported instead.
@@ -178,7 +179,7 @@ impl Broker {
             let (dir, meta) = open_data_dir(&options, &config, &disk).await?;
 
             let dialer = node_dialer(&options, config.controller_security.clone(), &meta.cluster_id);
-            let quorum = controller_options(&options, &config, &meta, dialer.clone());
+            let quorum = controller_options(&options, &config, &meta, dialer.clone(), disk.monitor.clone());
             let controller = Controller::start(&dir, quorum, plan::bootstrap).await?;
 
             let (values, refused) = controller.read(|image| plan::broker_values(image, properties, config.node_id));
@@ -382,7 +383,7 @@ impl Broker {
             let partitions = self.partitions.clone();
             let closing = blocking(move || {
                 partitions.store_checkpoint.iter().for_each(|checkpoint| checkpoint.save());
-                Ok(partitions.replicas.close(partitions.node.clock.now())?)
+                Ok(partitions.replicas.close()?)
             });
             self.await_shutdown_step("the logs", deadline, closing).await??;
 
@@ -428,11 +429,12 @@ impl Broker {
     }
 }
 
-/// The data directory's file system, wrapped to report failures and to respect the disk space reserve.
+/// The data directory's file system, wrapped to report failures and latency, and to respect the disk space reserve.
 struct WatchedDisk {
     file_system: SharedFs,
     space: Arc<DiskSpace>,
     failures: LogDirFailureChannel,
+    monitor: Arc<DiskMonitor>,
     /// The unwrapped file system, for the latency probe. `None` if the directory is temporary or in an object store.
     probed_file_system: Option<SharedFs>,
 }
@@ -440,13 +442,21 @@ struct WatchedDisk {
 impl WatchedDisk {
     fn new(options: &BrokerOptions, config: &StartupConfig, is_in_object_store: bool) -> WatchedDisk {
         let inner = &options.file_system;
-        let is_durable_disk = options.sync_metadata && !is_in_object_store;
+        let is_durable_disk = options.is_durable && !is_in_object_store;
         let reserve = disk::reserve(&options.properties);
         let space = Arc::new(DiskSpace::new(inner.clone(), config.data_dir.clone(), reserve, is_durable_disk));
 
         let failures = LogDirFailureChannel::default();
-        let file_system = failures.watch(inner.clone(), space.clone());
-        WatchedDisk { file_system, space, failures, probed_file_system: is_durable_disk.then(|| inner.clone()) }
+        let writeback = inner.clone();
+        let monitor = Arc::new(DiskMonitor::new(options.socket_clock.clone(), move || writeback.progress()));
+        let file_system = failures.watch(inner.clone(), space.clone(), monitor.clone());
+        WatchedDisk {
+            file_system,
+            space,
+            failures,
+            monitor,
+            probed_file_system: is_durable_disk.then(|| inner.clone()),
+        }
     }
 }
 
@@ -480,6 +490,7 @@ fn controller_options(
     config: &StartupConfig,
     meta: &MetaProperties,
     dialer: NodeDialer,
+    disk: Arc<DiskMonitor>,
 ) -> ControllerOptions {
     let properties = &options.properties;
 
@@ -509,7 +520,8 @@ fn controller_options(
         dialer,
         network: None,
         clock: options.clock.clone(),
-        sync_writes: options.sync_metadata,
+        sync_writes: options.is_durable,
+        disk,
         snapshot_thresholds,
         timeouts: QuorumTimeouts::from_config(properties),
         repair_timeout: config.repair_timeout,
@@ -535,6 +547,8 @@ fn local_node(
         data_dir_fs: dir.file_cache().fs().clone(),
         rack: values.get(key::BROKER_RACK).map(Str::from),
         epoch: AtomicI64::new(-1),
+        is_durable: options.is_durable,
+        disk: controller.disk().clone(),
         is_disk_hung: watch::Sender::new(false),
         releases_clients: watch::Sender::new(false),
         refresh_turns: watch::Sender::new(0),
@@ -580,7 +594,7 @@ async fn open_replicas(
         Ok(replicas)
     });
     let replicas = Arc::new(opening.await?);
-    replicas.register_upload_hook();
+    replicas.start_storing(metadata.node.shutdown.clone());
 
     let metadata = metadata.clone();
     replicas.set_clock_check(move || {

@@ -59,7 +59,7 @@ pub(super) fn start_continuation_log(
 ) -> Result<Log, StorageError> {
     let fs = dir.file_cache().fs();
     let own = kafka_log.dir().join(OWN_DIR);
-    kafka_log.close(now)?;
+    kafka_log.close()?;
     // Remove any continuation log left by an interrupted conversion.
     if fs.stat(&own).map_err(StorageError::io("reading", &own))?.is_some() {
         ownership::remove_log(fs.as_ref(), &own).map_err(StorageError::io("removing", &own))?;

@@ -384,14 +384,13 @@ impl MetadataLog {
     pub(super) fn complete_flush(
         &mut self,
         result: Result<FlushResult, strandline_log::StorageError>,
-        now: Timestamp,
     ) -> Result<(), ControllerError> {
-        Ok(self.log.complete_flush(result, now)?)
+        Ok(self.log.complete_flush(result)?)
     }
 
     /// Syncs all entries, including any from before the log was opened that may still be only in the page cache.
-    pub(super) fn sync(&mut self, now: Timestamp) -> Result<(), ControllerError> {
-        Ok(self.log.flush(now)?)
+    pub(super) fn sync(&mut self) -> Result<(), ControllerError> {
+        Ok(self.log.flush()?)
     }
 
     /// Records that the entries before `offset` are committed. `last_log_id` is the last committed entry.
@@ -597,8 +596,8 @@ impl MetadataLog {
     }
 
     /// Syncs and closes the log.
-    pub(super) fn close(&mut self, now: Timestamp) -> Result<(), ControllerError> {
-        self.log.close(now)?;
+    pub(super) fn close(&mut self) -> Result<(), ControllerError> {
+        self.log.close()?;
         if self.fs.remote().is_none() {
             self.save_committed();
         }

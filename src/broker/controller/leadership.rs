@@ -12,15 +12,15 @@
 //! (`reachability`).
 //!
 //! openraft blocks while it waits for the disk, and an fsync on a busy disk can take a second. Meanwhile the leader
-//! sends keepalives, which followers answer immediately. If one disk operation exceeds [`DISK_STALL_TIMEOUT`], the
-//! leader resigns until it completes, even if the voters respond, because a blocked openraft cannot learn of a
-//! successor.
+//! sends keepalives, which followers answer immediately. If the disk is [`DiskHealth::Hung`], the leader resigns until
+//! the operation completes, even if the voters respond, because a blocked openraft cannot learn of a successor.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::ServerState;
+use strandline_common::disk_health::DiskHealth;
 use strandline_common::ids::{LeaderEpoch, NodeId};
 use strandline_metadata::{ApiError, MetadataImage};
 
@@ -47,9 +47,6 @@ pub struct QuorumLeadership {
     /// Whether this node is the active controller: the leader, and allowed to propose changes.
     pub is_us: bool,
 }
-
-/// How long one disk operation may take before the leader resigns.
-pub(super) const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ControllerCore {
     /// Returns whether this node has accepted, or will accept, the leader in `vote`, and its disk has not failed.
@@ -282,8 +279,6 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     // The pending disk operation, and the number of heartbeats for which openraft has been waiting on it.
-    let mut pending_operation = 0;
-    let mut stalled_ticks = 0u32;
     // The number of heartbeats without a majority response. Counting ticks excludes time when this process is paused.
     let mut unanswered_ticks = 0u32;
     let quorum_timeout = core.timeouts.election * 2;
@@ -300,21 +295,18 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
         tokio::select! {
             _ = raft_restarted.changed() => metrics = core.raft().server_metrics(),
             () = async { core.clock.sleep(core.timeouts.heartbeat).await }, if is_leader => {
-                // This identifies the disk operation that openraft is waiting for, and is 0 if there is none.
-                let operation = core.store.awaited_operation.load(Ordering::Relaxed);
-                stalled_ticks = if operation == pending_operation { stalled_ticks + 1 } else { 0 };
-                pending_operation = operation;
-                let is_disk_stalled = operation != 0 && core.timeouts.heartbeat * stalled_ticks >= DISK_STALL_TIMEOUT;
+                let is_waiting_for_disk = core.store.is_raft_waiting.load(Ordering::Relaxed);
+                let is_disk_hung = is_waiting_for_disk && core.store.disk.health() == DiskHealth::Hung;
 
                 let is_reachable = core.quorum_reachable_within(quorum_timeout);
                 unanswered_ticks = if is_reachable { 0 } else { unanswered_ticks.saturating_add(1) };
                 let is_isolated = core.timeouts.heartbeat * unanswered_ticks > quorum_timeout;
 
                 let is_unreachable = core.reachability.lock().has_resigned(core.clock.monotonic());
-                let is_slow = core.reachability.lock().has_resigned_as_slow(operation != 0, core.clock.monotonic());
+                let is_slow = core.reachability.lock().has_resigned_as_slow(is_waiting_for_disk, core.clock.monotonic());
                 let reasons = [
                     (is_slow, "this node is slow"),
-                    (is_disk_stalled, "this node's disk hangs"),
+                    (is_disk_hung, "this node's disk hangs"),
                     (core.is_removed_from_voters(), "this node is not a voter"),
                     (is_isolated, "no majority responds"),
                     (is_unreachable, "no broker can reach its controller listener. Check firewalls and DNS"),
@@ -324,7 +316,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
 
                 if core.peers.has_resigned() {
                     core.probe_voters();
-                } else if operation == 0 {
+                } else if !is_waiting_for_disk {
                     // This fails only if openraft has stopped.
                     let _ = core.raft().trigger().heartbeat().await;
                     if core.other_voters().iter().any(|voter| core.is_silent(voter)) {

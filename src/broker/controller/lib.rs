@@ -87,6 +87,7 @@ use openraft::raft::ClientWriteResponse;
 use parking_lot::{Mutex, RwLock};
 use strandline_common::blocking::in_place;
 use strandline_common::clock::SharedClock;
+use strandline_common::disk_health::DiskMonitor;
 use strandline_common::ids::{NodeId, Offset, Uuid};
 use strandline_common::shutdown::Shutdown;
 use strandline_common::supervisor::Supervisor;
@@ -232,7 +233,8 @@ impl Controller {
             let is_new = journal.is_pristine() && !generations.is_stale();
             let peers = Arc::new(startup.peers(StaleVoterDetector::new(generations.clone(), is_new)));
             let ControllerStartup { options, bootstrap_servers, timer_clock, .. } = startup;
-            let ControllerOptions { node, cluster_id, voters, wants_vote, clock, sync_writes, timeouts, .. } = options;
+            let ControllerOptions { node, cluster_id, voters, wants_vote, clock, sync_writes, disk, timeouts, .. } =
+                options;
 
             let is_initial_voter = voters.iter().any(|voter| voter.id == node.id);
             let restored_records = std::mem::take(&mut restored.bootstrap_records);
@@ -241,7 +243,7 @@ impl Controller {
 
             let tasks = Shutdown::new();
             let store =
-                Arc::new(SharedMetadataLog::new(fs, journal, clock, sync_writes, tasks.clone(), voters.clone()));
+                Arc::new(SharedMetadataLog::new(fs, journal, clock, sync_writes, disk, tasks.clone(), voters.clone()));
             let state = Arc::new(AppliedMetadataState::new(restored));
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
@@ -383,9 +385,14 @@ impl Controller {
         })
     }
 
-    /// Returns the sequence number of the metadata log's pending disk operation, if any.
-    pub fn awaited_write(&self) -> Option<u64> {
-        Some(self.core.store.awaited_operation.load(std::sync::atomic::Ordering::Relaxed)).filter(|number| *number != 0)
+    /// Returns the monitor of this node's disk.
+    pub fn disk(&self) -> &Arc<DiskMonitor> {
+        &self.core.store.disk
+    }
+
+    /// Returns whether the quorum is waiting for a write to this node's metadata log.
+    pub fn is_waiting_for_disk(&self) -> bool {
+        self.core.store.is_raft_waiting.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// Subscribes to changes of the quorum's leader and term.
@@ -439,7 +446,7 @@ impl Controller {
     pub fn close(&self) -> BoxFuture<'_, Result<(), ControllerError>> {
         Box::pin(async move {
             self.kill().await;
-            self.core.store.run_final_job(|store| store.journal.lock().close(store.clock.now())).await
+            self.core.store.run_final_job(|store| store.journal.lock().close()).await
         })
     }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use strandline_common::address::HostPort;
 use strandline_common::clock::SharedClock;
+use strandline_common::disk_health::DiskMonitor;
 use strandline_config::{ConfigValues, broker as key};
 use strandline_connection::NodeDialer;
 
@@ -131,6 +132,8 @@ pub struct ControllerOptions {
     pub clock: SharedClock,
     /// Whether an entry must be synced to disk before it is acknowledged.
     pub sync_writes: bool,
+    /// The monitor of the disk that holds the metadata log.
+    pub disk: Arc<DiskMonitor>,
     /// The thresholds that trigger a snapshot.
     pub snapshot_thresholds: SnapshotThresholds,
     /// The timeouts of the quorum.

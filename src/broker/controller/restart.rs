@@ -39,7 +39,7 @@ pub(super) async fn start_raft(
 ) -> Result<Raft, ControllerError> {
     // openraft treats every entry that it finds in the log as durable.
     if store.sync_writes {
-        let synced = in_place(|| store.journal.lock().sync(store.clock.now()));
+        let synced = in_place(|| store.journal.lock().sync());
         synced.inspect_err(|error| drop(store.record_failure(error)))?;
     }
 

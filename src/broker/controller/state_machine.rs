@@ -323,7 +323,7 @@ impl RaftSnapshotBuilder<RaftTypeConfig> for SnapshotBuilder {
             let flushed = match job {
                 Some(job) => {
                     let result = job.run();
-                    store.journal.lock().complete_flush(result, now)
+                    store.journal.lock().complete_flush(result)
                 }
                 None => Ok(()),
             };

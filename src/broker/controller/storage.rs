@@ -7,13 +7,14 @@
 use std::ops::{Bound, Range, RangeBounds};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft::storage::{LogFlushed, RaftLogStorage};
 use openraft::{AnyError, LogState, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
 use strandline_common::blocking::{DiskMutex, in_place};
 use strandline_common::clock::SharedClock;
+use strandline_common::disk_health::DiskMonitor;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::fs::{FsyncMode, SharedFs};
 use tokio::runtime::{Handle, RuntimeFlavor};
@@ -46,8 +47,9 @@ pub(super) struct SharedMetadataLog {
     pub(super) is_damaged: AtomicBool,
     /// The initial voters, with their directory IDs.
     pub(super) voters: Vec<QuorumNode>,
-    /// The sequence number of the disk operation that openraft is waiting for, or 0 if there is none.
-    pub(super) awaited_operation: AtomicU64,
+    /// Whether openraft is waiting for a disk operation.
+    pub(super) is_raft_waiting: AtomicBool,
+    pub(super) disk: Arc<DiskMonitor>,
     /// The simulated latency of each sync that openraft waits for.
     #[cfg(test)]
     pub(super) sync_delay: Mutex<std::time::Duration>,
@@ -58,15 +60,14 @@ struct PendingRaftIoGuard<'a>(&'a SharedMetadataLog);
 
 impl PendingRaftIoGuard<'_> {
     fn begin(store: &SharedMetadataLog) -> PendingRaftIoGuard<'_> {
-        static LAST: AtomicU64 = AtomicU64::new(0);
-        store.awaited_operation.store(LAST.fetch_add(1, Ordering::Relaxed) + 1, Ordering::Relaxed);
+        store.is_raft_waiting.store(true, Ordering::Relaxed);
         PendingRaftIoGuard(store)
     }
 }
 
 impl Drop for PendingRaftIoGuard<'_> {
     fn drop(&mut self) {
-        self.0.awaited_operation.store(0, Ordering::Relaxed);
+        self.0.is_raft_waiting.store(false, Ordering::Relaxed);
     }
 }
 
@@ -76,6 +77,7 @@ impl SharedMetadataLog {
         journal: MetadataLog,
         clock: SharedClock,
         sync_writes: bool,
+        disk: Arc<DiskMonitor>,
         tasks: Shutdown,
         voters: Vec<QuorumNode>,
     ) -> SharedMetadataLog {
@@ -90,7 +92,8 @@ impl SharedMetadataLog {
             failure: Mutex::new(None),
             is_damaged: AtomicBool::new(false),
             voters,
-            awaited_operation: AtomicU64::new(0),
+            is_raft_waiting: AtomicBool::new(false),
+            disk,
             #[cfg(test)]
             sync_delay: Mutex::default(),
         }
@@ -123,6 +126,7 @@ impl SharedMetadataLog {
         {
             let delay = *self.sync_delay.lock() * syncs;
             if !delay.is_zero() {
+                let _timer = self.disk.time_sync(0);
                 strandline_common::clock::SystemClock::shared().sleep(delay).await;
             }
         }
@@ -282,7 +286,7 @@ impl RaftLogStorage<RaftTypeConfig> for RaftLogStore {
             match job {
                 Some(job) => {
                     let result = job.run();
-                    store.journal.lock().complete_flush(result, now)
+                    store.journal.lock().complete_flush(result)
                 }
                 None => Ok(()),
             }

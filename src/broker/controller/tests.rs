@@ -21,6 +21,7 @@ use std::time::Duration;
 use futures_util::future::select_all;
 use parking_lot::Mutex;
 use strandline_common::clock::{ManualClock, SystemClock};
+use strandline_common::disk_health::DiskMonitor;
 use strandline_common::ids::Uuid;
 use strandline_common::transport::TcpTransport;
 use strandline_connection::{ConnectionFactory, NodeDialer};
@@ -182,6 +183,7 @@ fn options(net: &Arc<Net>, node: QuorumNode) -> ControllerOptions {
         network: Some(net.clone()),
         clock: ManualClock::new(NOW),
         sync_writes: true,
+        disk: Arc::new(DiskMonitor::new(SystemClock::shared(), || 0)),
         snapshot_thresholds: NEVER,
         repair_timeout: Duration::from_secs(60),
         timeouts: QuorumTimeouts { seed: Some(1), ..QuorumTimeouts::default() },

@@ -88,8 +88,8 @@ impl Log {
     /// Appends a client's batches, assigning them the next offsets and `leader_epoch`.
     ///
     /// # Errors
-    /// If a batch is rejected, nothing is appended. After a storage error, such as a failed `flush.messages` sync, the
-    /// batches may still be in the log. Each error maps to a Kafka error code.
+    /// If a batch is rejected, nothing is appended. After a storage error, the batches may still be in the log.
+    /// Each error maps to a Kafka error code.
     pub fn append_as_leader(
         &mut self,
         batches: Bytes,
@@ -570,9 +570,6 @@ impl Log {
         // Persist a new leader epoch along with its first batch. On failure, the next append retries. The checkpoint
         // file is not fsynced, because recovery can rebuild the epoch from the batches.
         let _ = self.epochs.flush(self.file_cache.fs().as_ref(), &self.dir, FsyncMode::Lazy);
-        if self.log_end - self.recovery_point >= self.config.flush_messages {
-            self.flush(now)?;
-        }
         Ok(size)
     }
 

@@ -289,6 +289,7 @@ impl Log {
         if self.active_segment().size() == 0 {
             self.create_active_file()?;
         }
+        self.revoke_journal_key()?;
         self.invalidate_manifest()?;
         self.manifest
             .synced_tail

@@ -47,9 +47,11 @@ pub struct LogConfig {
     pub timestamp_after_max_ms: i64,
     /// `compression.type` and its level. `None` means `producer`: batches keep their original compression.
     pub compression: Option<Compression>,
-    /// `flush.messages`: the log is synced after this many appended records.
+    /// `write.caching`: records may be acknowledged before they are stored.
+    pub write_caching: bool,
+    /// `flush.messages`: with `write_caching`, acknowledgements wait once this many records are unstored.
     pub flush_messages: i64,
-    /// `flush.ms`: the log is fsynced when this much time has passed since the last fsync.
+    /// `flush.ms`: with `write_caching`, how long a record may remain unstored.
     pub flush_ms: i64,
     /// `file.delete.delay.ms`: how long the files of a removed segment are kept as `.deleted`.
     pub file_delete_delay_ms: i64,
@@ -115,6 +117,7 @@ impl Default for LogConfig {
             timestamp_before_max_ms: i64::MAX,
             timestamp_after_max_ms: 60 * 60 * 1000,
             compression: None,
+            write_caching: true,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
             file_delete_delay_ms: 60_000,

@@ -6,14 +6,15 @@
 //!   meta.properties                        the cluster id and node id
 //!   .kafka_cleanshutdown                   {"version":0,"brokerEpoch":5}: the previous broker shut down cleanly
 //!   *-offset-checkpoint                    an offset for each partition
+//!   strandline-journal-ID                  recent appends, unless the previous broker shut down cleanly
 //!   flights-0/                             a partition
 //!   flights-1.3f2a...-delete/              a partition that is being deleted
 //!   flights-2.3f2a...-future/              a replica that Kafka was moving between disks; ignored
 //!   flights-3.3f2a...-stray/               a replica that was set aside; ignored
 //!   sales-2024/  notes.txt                 the user's files, which are never touched (`ownership.rs`)
 //! ```
-//! Opening a log directory locks it, reads the metadata files and lists the partitions. Individual logs are opened on
-//! demand.
+//! Opening a log directory locks it, replays the journal, reads the metadata files and lists the partitions. Individual
+//! logs are opened on demand.
 //!
 //! Crash: the clean-shutdown file is durably removed before any log is opened. It is written only after the last log is
 //! closed and the checkpoints are fsynced, so its presence means that all logs are complete.
@@ -32,6 +33,8 @@ use super::fs::names::{FileNameRules, check_partition_dir};
 use super::fs::{
     DirEntry, FileLock, FileSystem, FsyncMode, OpenMode, read_file, read_lock_holder, remove_if_exists, replace_file,
 };
+use super::journal::Journal;
+use super::journal::replay::replay_journal;
 use super::log::{Log, LogOptions};
 use super::manifest::LogManifest;
 use super::meta_properties::MetaProperties;
@@ -52,6 +55,8 @@ pub const WAREHOUSE: &str = "warehouse";
 pub struct LogDir {
     root: PathBuf,
     file_cache: FileCache,
+    /// Declared before `lock`, so that its files are closed before another broker can open the directory.
+    pub(super) journal: Journal,
     lock: Box<dyn FileLock>,
     name_rules: FileNameRules,
     was_clean: bool,
@@ -111,9 +116,12 @@ impl LogDir {
         }
 
         lock.set_holder(holder).map_err(StorageError::io("writing", &lock_path))?;
+        replay_journal(fs.as_ref(), root, lock.as_ref())?;
+
         let mut dir = LogDir {
             root: root.to_owned(),
             file_cache,
+            journal: Journal::new(fs.clone(), root),
             lock,
             name_rules: FileNameRules::detect_beside(fs.as_ref(), &lock_path)
                 .map_err(StorageError::io("reading", root))?,
@@ -170,6 +178,19 @@ impl LogDir {
     /// The cache of open files.
     pub fn file_cache(&self) -> &FileCache {
         &self.file_cache
+    }
+
+    /// The journal that all logs in the directory share.
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Removes the journal, once every open log has been closed and synced.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn remove_journal(&self) -> Result<(), StorageError> {
+        self.journal.remove()
     }
 
     /// The volume's rules for comparing directory names.
@@ -518,6 +539,12 @@ impl LogDir {
         let text = format!("{{\"version\":0,\"brokerEpoch\":{broker_epoch}}}");
         replace_file(self.fs(), &path, text.as_bytes(), FsyncMode::Synced).map_err(StorageError::io("writing", &path))
     }
+}
+
+/// Returns whether the log directory `root` has a clean-shutdown file.
+pub(crate) fn is_marked_clean(fs: &dyn FileSystem, root: &Path) -> Result<bool, StorageError> {
+    let path = root.join(CLEAN_SHUTDOWN);
+    Ok(fs.stat(&path).map_err(StorageError::io("reading", &path))?.is_some())
 }
 
 /// Like [`make_root`], but a new directory is accessible only to its owner. An existing directory keeps its mode.

@@ -23,6 +23,7 @@ mod map;
 pub mod memory;
 pub mod names;
 mod page_loading;
+pub(crate) mod patched;
 pub mod pinned;
 mod read_only;
 mod real;
@@ -214,6 +215,9 @@ pub trait File: fmt::Debug + Send + Sync {
     fn prefetch(&self, _bytes: Range<u64>) -> io::Result<()> {
         Ok(())
     }
+    /// Evicts the clean pages at and after `position` from the page cache, where supported, so that reads return what
+    /// is on the disk.
+    fn evict_from(&self, _position: u64) {}
     /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
     /// Truncates or zero-extends the file to `len`. The caller must not truncate bytes that a mapped slice refers to.

@@ -4,6 +4,7 @@
 //! root/                                    LogDir: dir.rs
 //!   .lock  meta.properties  *-checkpoint  .kafka_cleanshutdown
 //!   .disk-reserve                          disk_space.rs
+//!   strandline-journal-ID                  journal.rs
 //!   flights-0/                             Log: log.rs, plus one file per operation
 //!     00000000000000000000.log             segment.rs
 //!     00000000000000000000.index           offset_index.rs, stored by index_file.rs
@@ -11,6 +12,7 @@
 //!     00000000000000000000.txnindex        transaction_index.rs
 //!     00000000000000001234.snapshot        producer_snapshot.rs, which serializes producer_state.rs
 //!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
+//!     KEY.log.part.deleted                 durability.rs
 //!     leader-epoch-checkpoint              leader_epoch.rs
 //!     manifest.valid-until.deleted         manifest.rs
 //!     partition.metadata                   partition_metadata.rs
@@ -41,10 +43,12 @@ mod damage;
 mod digest;
 pub mod dir;
 pub mod disk_space;
+mod durability;
 mod error;
 pub mod fs;
 mod in_doubt;
 mod index_file;
+pub mod journal;
 pub mod leader_epoch;
 mod listing;
 pub mod manifest;
@@ -92,8 +96,10 @@ pub use compact::{CleanedSegments, CompactionJob, CompactionReport, SegmentRewri
 pub use config::{LogConfig, TieringConfig};
 pub use damage::CorruptSegmentRange;
 pub use dir::{LogDir, LogPendingDeletion};
+pub use durability::{SegmentSyncJob, StoredRecords};
 pub use error::{AppendError, ReadError, RecordValidationError, RecoveryReport, StorageError};
 pub use fs::file_cache::FileCache;
+pub use journal::replay::replay_journal;
 pub use log::{Log, LogOptions, LogReader};
 pub use point_in_time::TruncateToTimeError;
 pub use read::{LogReadResult, TimestampAndOffset, UnreadableBatch, first_record};

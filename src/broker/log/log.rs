@@ -17,6 +17,7 @@ use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uui
 
 use super::aborted_txns::AbortedTxnList;
 use super::config::LogConfig;
+use super::durability::JournalLink;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
 use super::leader_epoch::LeaderEpochs;
@@ -54,12 +55,16 @@ pub struct Log {
     pub(super) copied_to: Offset,
     /// Everything before this offset is synced.
     pub(super) recovery_point: Offset,
+    /// Everything before this offset survives a power loss ([`durability`](super::durability)).
+    pub(super) stored_end: Offset,
+    pub(super) journal_link: Option<JournalLink>,
+    /// Whether the log is in an object store, where only an upload stores records.
+    pub(super) is_remote: bool,
     /// Whether a file removal or truncation is unsynced and could be undone by a power loss. The next broker would not
     /// detect that, because it trusts a cleanly closed log.
     pub(super) unsynced_removal: bool,
     /// The number of truncations since the log was opened.
     pub(super) truncation_count: u64,
-    pub(super) last_flush: Timestamp,
     pub(super) has_failed: bool,
     /// The offset of the last producer snapshot; -1 if there is no valid one.
     pub(super) snapshot_at: Offset,

@@ -127,7 +127,7 @@ mod tests {
             let is_ext4 = rustix::fs::statfs(dir.path()).unwrap().f_type == 0xEF53;
             assert_eq!(space(&active) >= MIN_SEGMENT_BYTES, is_fast && is_ext4);
             assert_eq!((std::fs::metadata(&active).unwrap().len(), all(&log).len()), (log.size(), 6));
-            log.close(NOW).unwrap();
+            log.close().unwrap();
             assert!(space(&active) < 8 << 20, "{}", space(&active));
         }
     }
@@ -165,7 +165,7 @@ mod tests {
         drop(log);
         let (mut log, report) = Log::open(options.clone()).unwrap();
         assert_eq!((report.is_clean(), log.log_end_offset()), (true, 70));
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         assert!(space(&active) < 16 << 20, "{}", space(&active));
         assert_eq!(all(&Log::open(LogOptions { was_clean: true, ..options }).unwrap().0).len(), 70);
     }

@@ -1,8 +1,8 @@
 //! Reads the data directory of a stopped Strandline or Apache Kafka broker without modifying it.
 //!
 //! The reader returns what a broker would serve after opening the directory, except that it continues past a gap
-//! between segments. After a clean shutdown, the files are trusted. Otherwise, the segments beyond the recovery point
-//! are validated batch by batch. Everything from the first invalid batch onward is skipped and reported, unless the
+//! between segments. After a clean shutdown, the files are trusted. Otherwise, the journal is applied in memory, and the
+//! segments beyond the recovery point are validated batch by batch. Everything from the first invalid batch onward is skipped and reported, unless the
 //! manifest lists it as synced, in which case reading it fails. Records are returned up to the log end offset,
 //! including any that a multi-broker cluster had not yet replicated.
 //!
@@ -23,17 +23,18 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use strandline_common::ids::{Offset, TopicPartition};
 
 use super::aborted_txns::AbortedTxnList;
 use super::checkpoint::{self, CheckpointOffsets};
 use super::config::LogConfig;
 use super::digest::ExpectedSegmentContents;
-use super::dir::{CLEAN_SHUTDOWN, LOCK, find_partitions};
+use super::dir::{LOCK, find_partitions, is_marked_clean};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
 use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
+use super::journal::replay::JournalReplay;
 use super::listing::{DirectoryListing, classify_files};
 use super::log::{LogReadSnapshot, LogReader, SharedLogState};
 use super::manifest::{LogManifest, ManifestEntry, SegmentScan};
@@ -42,7 +43,7 @@ use super::order::OffsetOrderValidator;
 use super::producer_recovery::{MissingSnapshot, find_producers, repair_aborted};
 use super::recovery::{SegmentCheckResult, base_of, check_in_order, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
-use super::{set_aside, time_bounds};
+use super::{journal, set_aside, time_bounds};
 
 /// A data directory opened for reading only.
 #[derive(Debug, Clone)]
@@ -54,6 +55,17 @@ pub struct ReadOnlyDataDir {
     note: Option<String>,
     /// See [`ReadOnlyDataDir::strict`].
     is_strict: bool,
+    /// The journal as it was last read.
+    journal: Arc<Mutex<Option<JournalView>>>,
+}
+
+/// The directory's files with the journal applied.
+#[derive(Debug, Clone)]
+struct JournalView {
+    /// The journal's files, which every broker that opens the directory replaces.
+    files: Vec<(u64, PathBuf)>,
+    file_cache: FileCache,
+    damage: Vec<String>,
 }
 
 /// A log opened from a [`ReadOnlyDataDir`].
@@ -79,7 +91,14 @@ impl ReadOnlyDataDir {
     /// broker files, and file system errors.
     pub fn open(fs: SharedFs, root: &Path) -> Result<ReadOnlyDataDir, StorageError> {
         let file_cache = FileCache::of_process(ReadOnlyFs::over(fs), DEFAULT_LIMIT);
-        let mut dir = ReadOnlyDataDir { root: root.to_owned(), file_cache, meta: None, note: None, is_strict: false };
+        let mut dir = ReadOnlyDataDir {
+            root: root.to_owned(),
+            file_cache,
+            meta: None,
+            note: None,
+            is_strict: false,
+            journal: Arc::default(),
+        };
         let names = dir.fs().list(root).map_err(StorageError::io("listing", root))?;
         dir.check_unlocked()?;
 
@@ -160,8 +179,34 @@ impl ReadOnlyDataDir {
     /// # Errors
     /// File system errors.
     pub fn is_clean(&self) -> Result<bool, StorageError> {
-        let path = self.root.join(CLEAN_SHUTDOWN);
-        Ok(self.fs().stat(&path).map_err(StorageError::io("reading", &path))?.is_some())
+        is_marked_clean(self.fs(), &self.root)
+    }
+
+    /// Returns a message for each damaged journal file.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn journal_damage(&self) -> Result<Vec<String>, StorageError> {
+        Ok(self.journal_view()?.damage)
+    }
+
+    /// Returns the files with the journal applied. The journal is read again only if a broker has run in the meantime.
+    fn journal_view(&self) -> Result<JournalView, StorageError> {
+        let files = journal::list_files(self.fs(), &self.root)?;
+        if files.is_empty() {
+            return Ok(JournalView { files, file_cache: self.file_cache.clone(), damage: Vec::new() });
+        }
+
+        let mut cached = self.journal.lock();
+        if let Some(view) = cached.as_ref().filter(|view| view.files == files) {
+            return Ok(view.clone());
+        }
+
+        let replay = JournalReplay::read(self.fs(), &self.root, &files)?;
+        let damage = replay.damage();
+        let fs = ReadOnlyFs::patched(self.file_cache.fs().clone(), replay.patches);
+        let file_cache = FileCache::of_process(fs, DEFAULT_LIMIT);
+        Ok(cached.insert(JournalView { files, file_cache, damage }).clone())
     }
 
     /// Returns the partitions that have a directory, sorted. Directories that were being deleted or moved are excluded.
@@ -180,7 +225,8 @@ impl ReadOnlyDataDir {
     pub fn open_topic(&self, topic: &str) -> Result<BTreeMap<i32, ReadOnlyLog>, StorageError> {
         self.check_unlocked()?;
         let was_clean = self.is_clean()?;
-        let mut damage_notes = Vec::from_iter(self.note.clone());
+        let JournalView { file_cache, damage: mut damage_notes, .. } = self.journal_view()?;
+        damage_notes.extend(self.note.clone());
         let recovery_points = self.checkpoint(checkpoint::RECOVERY_POINT, &mut damage_notes)?;
         let log_starts = self.checkpoint(checkpoint::LOG_START, &mut damage_notes)?;
         let cleaned = self.checkpoint(checkpoint::CLEANER, &mut Vec::new())?;
@@ -194,7 +240,7 @@ impl ReadOnlyDataDir {
             let loader = ReadOnlyLogLoader {
                 manifest: LogManifest::read(self.fs(), &dir)?,
                 is_strict: self.is_strict,
-                file_cache: &self.file_cache,
+                file_cache: &file_cache,
                 dir,
                 was_clean,
                 recovery_point: if self.fs().remote().is_some() { Offset::MAX } else { offset_in(&recovery_points) },

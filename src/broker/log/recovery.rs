@@ -215,6 +215,8 @@ impl LogLoader {
             ended_txns: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
+        let recovery_point = if was_clean { log_end } else { recovery_point.min(log_end) };
+        let is_remote = file_cache.fs().remote().is_some();
 
         Ok(Log {
             pending_deletions: PendingDeletions::new(&dir),
@@ -234,11 +236,13 @@ impl LogLoader {
             local_log_start,
             log_end,
             copied_to: 0,
-            recovery_point: if was_clean { log_end } else { recovery_point.min(log_end) },
+            recovery_point,
+            stored_end: recovery_point,
+            journal_link: None,
+            is_remote,
             // After an unclean shutdown, earlier removals and truncations may still be unsynced.
             unsynced_removal: !was_clean && !self.is_new,
             truncation_count: 0,
-            last_flush: now,
             has_failed: false,
             snapshot_at: self.snapshot_at,
             is_closed: false,
@@ -487,6 +491,12 @@ impl LogLoader {
         if let Some(entry) = self.manifest.entry(base).filter(|entry| entry.summary.size > u64::from(start)) {
             start = entry.summary.size as u32;
             order = OffsetOrderValidator::resume(base, entry.summary.end_offset);
+        }
+
+        // After a failed fsync, Linux keeps the unwritten pages cached as if they were on disk. They would be counted
+        // as stored, and vanish later.
+        if !self.options.config.write_caching && u64::from(start) < size {
+            self.fs().open(&path, OpenMode::Read).map_err(StorageError::io("opening", &path))?.evict_from(start.into());
         }
 
         let bytes = segment.slice(start.into(), size).map_err(StorageError::io("reading", &path))?;

@@ -219,8 +219,13 @@ impl Log {
     }
 
     pub(super) fn remove_first(&mut self, removed: &mut RemovedSegments) -> Result<(), StorageError> {
-        self.invalidate_manifest()?;
         let segment = Arc::clone(&self.segments[0]);
+        // A power loss can undo the removal, and an incomplete segment would then move the log end offset back.
+        if self.journaled_segment().is_some_and(|journaled| Arc::ptr_eq(journaled, &segment)) {
+            self.revoke_journal_key()?;
+        }
+
+        self.invalidate_manifest()?;
         segment.add_suffix(".deleted").map_err(StorageError::io("renaming", &segment.path()))?;
         self.pending_deletions.add(segment.base_offset());
         removed.segments.push(segment);

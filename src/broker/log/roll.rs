@@ -152,7 +152,7 @@ impl Log {
         now: Timestamp,
     ) -> Result<bool, StorageError> {
         if let Some(job_result) = job_result.transpose() {
-            self.complete_flush(job_result, now)?;
+            self.complete_flush(job_result)?;
         }
         if self.config.compact && self.recovery_point < self.log_end {
             return Ok(false);
@@ -278,7 +278,7 @@ impl Log {
             if self.config.compact {
                 // Sync before rolling, because recovery cannot distinguish a gap caused by a power loss from one caused
                 // by compaction.
-                self.flush(now)?;
+                self.flush()?;
             }
             self.write_snapshot(base_offset, FsyncMode::Lazy)?;
             // If the recovery point has reached the end of this segment, recovery trusts its batches and indexes, so
@@ -327,8 +327,7 @@ impl Log {
     /// # Errors
     /// The active segment cannot be read.
     pub fn checkpoint_job(&mut self) -> Result<Option<FlushJob>, StorageError> {
-        let needs_sync =
-            self.recovery_point < self.log_end && !self.has_failed && self.file_cache.fs().remote().is_none();
+        let needs_sync = self.recovery_point < self.log_end && !self.has_failed && !self.is_remote;
         let age = if needs_sync { self.active.unsynced_checkpoints + 1 } else { 0 };
         self.active.unsynced_checkpoints = age % MAX_UNSYNCED_CHECKPOINTS;
 
@@ -381,11 +380,7 @@ impl Log {
     /// # Errors
     /// The job's error, a failure to write the epochs, or the failure of a concurrent sync. In these cases, the
     /// recovery point does not advance. If only writing the segment checkpoint fails, it has already advanced.
-    pub fn complete_flush(
-        &mut self,
-        job_result: Result<FlushResult, StorageError>,
-        now: Timestamp,
-    ) -> Result<(), StorageError> {
+    pub fn complete_flush(&mut self, job_result: Result<FlushResult, StorageError>) -> Result<(), StorageError> {
         self.has_failed |= matches!(job_result, Err(StorageError::SyncFailed { .. }));
         let FlushResult { up_to, truncation_count, epochs, checkpoint, tail } = job_result?;
         self.check_synced()?;
@@ -402,9 +397,8 @@ impl Log {
             self.recovery_point = up_to;
             self.manifest.synced_tail = tail;
         }
-        // Reset the `flush.ms` timer only if the active segment was synced too.
-        if up_to > self.active_segment().base_offset() || up_to == self.log_end {
-            self.last_flush = now;
+        if !self.is_remote {
+            self.stored_end = self.stored_end.max(up_to);
         }
 
         match checkpoint {
@@ -418,21 +412,12 @@ impl Log {
     /// # Errors
     /// On failure, the recovery point does not advance, and a crash may lose records. After a failed fsync, every later
     /// flush fails too.
-    pub fn flush(&mut self, now: Timestamp) -> Result<(), StorageError> {
+    pub fn flush(&mut self) -> Result<(), StorageError> {
         self.check_synced()?;
         match self.flush_job() {
-            Some(job) => self.complete_flush(job.run(), now),
+            Some(job) => self.complete_flush(job.run()),
             None => Ok(()),
         }
-    }
-
-    /// Flushes if at least `flush.ms` has passed since the last flush.
-    ///
-    /// # Errors
-    /// Same as [`Log::flush`].
-    pub fn flush_if_due(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        let due = now.saturating_sub(self.last_flush) >= self.config.flush_ms;
-        if due { self.flush(now) } else { Ok(()) }
     }
 
     /// Returns whether the log has unsynced changes that closing it must sync.
@@ -446,8 +431,8 @@ impl Log {
     ///
     /// # Errors
     /// On failure, the shutdown must not be marked as clean.
-    pub fn close(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        self.close_as(now, FsyncMode::Synced)
+    pub fn close(&mut self) -> Result<(), StorageError> {
+        self.close_as(FsyncMode::Synced)
     }
 
     /// Like [`Log::close`], but does not sync, because syncing ten thousand logs individually takes minutes. The caller
@@ -455,19 +440,20 @@ impl Log {
     ///
     /// # Errors
     /// Same as [`Log::close`].
-    pub fn close_unsynced(&mut self, now: Timestamp) -> Result<(), StorageError> {
-        self.close_as(now, FsyncMode::Lazy)
+    pub fn close_unsynced(&mut self) -> Result<(), StorageError> {
+        self.close_as(FsyncMode::Lazy)
     }
 
     /// Records that the files that [`Log::close_unsynced`] wrote are synced.
     pub fn closed_safely(&mut self) {
         if self.is_closed && !self.has_failed {
             self.recovery_point = self.log_end;
+            self.stored_end = self.log_end;
             self.unsynced_removal = false;
         }
     }
 
-    fn close_as(&mut self, now: Timestamp, durability: FsyncMode) -> Result<(), StorageError> {
+    fn close_as(&mut self, durability: FsyncMode) -> Result<(), StorageError> {
         self.prepare_for_write()?;
 
         let segment = Arc::clone(self.active_segment());
@@ -476,7 +462,7 @@ impl Log {
         }
 
         if durability == FsyncMode::Synced {
-            self.flush(now)?;
+            self.flush()?;
             // Sync earlier removals and truncations too, or a power loss could bring the removed data back.
             if self.unsynced_removal {
                 segment.sync().inspect_err(|_| self.has_failed = true)?;

@@ -26,6 +26,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
+use strandline_common::blocking::DiskMutex;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp};
 use strandline_record::{Batch, batches};
 
@@ -92,6 +93,9 @@ pub(crate) struct Segment {
     index_interval: usize,
     /// Whether the file's directory entry may still be unsynced.
     has_unsynced_dir_entry: AtomicBool,
+    /// Whether an fsync has failed. Locked during each fsync, because the kernel reports a failure to only one of
+    /// several concurrent calls.
+    has_failed_sync: DiskMutex<bool>,
     /// Whether the segment contains abort markers, and so has a transaction index.
     has_aborted: AtomicBool,
     /// Whether disk space may be preallocated past the end of the file.
@@ -143,6 +147,7 @@ impl Segment {
             index_interval: segment_config.index_interval,
             // An empty segment's directory entry may not have been synced when the log was closed.
             has_unsynced_dir_entry: AtomicBool::new(origin == SegmentOrigin::Fresh || size == 0),
+            has_failed_sync: DiskMutex::new(false),
             has_aborted: AtomicBool::new(false),
             is_preallocated: AtomicBool::new(false),
             integrity: SegmentIntegrity::new(base_offset, size),
@@ -371,7 +376,39 @@ impl Segment {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             file => file.map_err(StorageError::io("opening", &self.path()))?,
         };
-        file.sync().map_err(|source| StorageError::SyncFailed { path: self.path(), source })
+
+        let mut has_failed = self.has_failed_sync.lock();
+        if *has_failed {
+            return Err(self.earlier_sync_failure());
+        }
+        let result = file.sync();
+        *has_failed = result.is_err();
+        result.map_err(|source| StorageError::SyncFailed { path: self.path(), source })
+    }
+
+    /// Returns an error if any sync of the batches has failed.
+    pub(crate) fn check_syncs(&self) -> Result<(), StorageError> {
+        if *self.has_failed_sync.lock() { Err(self.earlier_sync_failure()) } else { Ok(()) }
+    }
+
+    fn earlier_sync_failure(&self) -> StorageError {
+        StorageError::SyncFailed { path: self.path(), source: io::Error::other("an earlier sync has failed") }
+    }
+
+    /// Copies the published bytes at `position` into `buffer`, without mapping the file.
+    pub(crate) fn read_exact(&self, position: u64, buffer: &mut [u8]) -> io::Result<()> {
+        let is_complete = self.log.reader()?.read_at(position, buffer)? == buffer.len();
+        if is_complete { Ok(()) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
+    }
+
+    /// Returns whether a power loss could remove the file from its directory.
+    pub(crate) fn has_unsynced_dir_entry(&self) -> bool {
+        self.has_unsynced_dir_entry.load(Ordering::Acquire)
+    }
+
+    /// Records that the file's directory, and that directory's own entry, have been synced.
+    pub(crate) fn mark_dir_entry_synced(&self) {
+        self.has_unsynced_dir_entry.store(false, Ordering::Release);
     }
 
     /// Syncs the indexes and directory entries. [`Segment::sync`] syncs the batches.
@@ -385,13 +422,13 @@ impl Segment {
             self.file_cache.fs().open(&path(dir, self.base_offset, TXN_INDEX), OpenMode::Create)?.sync()?;
         }
 
-        if self.has_unsynced_dir_entry.load(Ordering::Acquire) {
+        if self.has_unsynced_dir_entry() {
             self.file_cache.fs().sync_dir(dir)?;
             // The directory may be as new as the segment.
             if let Some(root) = dir.parent() {
                 self.file_cache.fs().sync_dir(root)?;
             }
-            self.has_unsynced_dir_entry.store(false, Ordering::Release);
+            self.mark_dir_entry_synced();
         }
         Ok(())
     }

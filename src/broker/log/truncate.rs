@@ -45,6 +45,7 @@ impl Log {
             self.epochs.truncate_from_end(self.log_end);
             return Ok(false);
         }
+        self.revoke_journal_key()?;
         self.pending_deletions.free_names(self.file_cache.fs().as_ref())?;
 
         // If a segment starts at `offset`, its producer snapshot is removed with it, so load the state first. It cannot
@@ -199,6 +200,7 @@ impl Log {
     /// store.
     pub(super) fn restart(&mut self, offset: Offset, log_start: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.prepare_for_write()?;
+        self.revoke_journal_key()?;
         self.pending_deletions.free_names(self.file_cache.fs().as_ref())?;
         SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
         time_bounds::file::remove(self.file_cache.fs().as_ref(), &self.dir)?;
@@ -231,12 +233,13 @@ impl Log {
         self.roll_back_state(offset, now).inspect_err(|_| self.has_failed = true)
     }
 
-    /// Rolls the producer state, epochs, recovery point and compaction point back to the new log end offset, `offset`,
-    /// and publishes the result to readers.
+    /// Rolls the producer state, epochs and all saved offsets back to the new log end offset, `offset`, and publishes
+    /// the result to readers.
     fn roll_back_state(&mut self, offset: Offset, now: Timestamp) -> Result<(), StorageError> {
         self.epochs.truncate_from_end(offset);
         self.truncation_count += 1;
         self.recovery_point = self.recovery_point.min(offset);
+        self.stored_end = self.stored_end.min(offset);
         self.copied_to = self.copied_to.min(offset);
         self.cleaned_to = self.cleaned_to.clamp(self.local_log_start.min(offset), offset);
         self.manifest.synced_tail.take_if(|tail| tail.end_offset > offset || tail.base_offset >= offset);

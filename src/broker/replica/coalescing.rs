@@ -26,7 +26,7 @@ impl Partition {
         });
         let (coalesced, replication) = match appended {
             Ok((coalesced, replication)) if !coalesced.is_duplicate => (coalesced, replication),
-            // The batches may be in the log even though the sync failed, so they must not be appended again.
+            // The batches may be in the log despite the error, so they must not be appended again.
             Err(error @ PartitionAppendError::Log(AppendError::Storage(_))) => return Err(error),
             _ => return Ok(Vec::new()),
         };

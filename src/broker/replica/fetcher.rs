@@ -1,9 +1,9 @@
 //! Replica fetching: tasks for each leader that this broker follows.
 //!
 //! [`FetcherManager`] tracks the leader of each followed partition and notifies that leader's task of changes. Each
-//! task sends a fetch request, applies the response to its partitions, and repeats. Its [`FollowerFetchPlan`] decides
-//! what to fetch. If a partition is added during a long poll, the task sends a second request, which makes the leader
-//! answer the first.
+//! task sends a fetch request, applies the response to its partitions, waits until they have stored it, and repeats.
+//! Its [`FollowerFetchPlan`] decides what to fetch. If a partition is added during a long poll, the task sends a second
+//! request, which makes the leader answer the first.
 //!
 //! To leave CPU time for other work, lagging partitions pause periodically while the others are fetched, as long as
 //! they are still catching up (see [`FollowerCatchUpThrottle`]). If a leader is unreachable or returns an error, its
@@ -251,6 +251,7 @@ impl FetcherState {
                 unused_since: None,
                 catch_up_throttle: FollowerCatchUpThrottle::default(),
                 restarting_partitions: HashSet::new(),
+                unstored_positions: BTreeMap::new(),
             };
             config.shutdown.spawn(task.run());
             fetcher
@@ -283,6 +284,8 @@ struct FetcherTask {
     catch_up_throttle: FollowerCatchUpThrottle,
     /// The partitions whose new log start state is being read from the object store.
     restarting_partitions: HashSet<TopicIdPartition>,
+    /// The new positions in the plan, which must be stored before the next request reports them.
+    unstored_positions: BTreeMap<TopicIdPartition, FetchPosition>,
 }
 
 impl FetcherTask {
@@ -302,6 +305,7 @@ impl FetcherTask {
         let mut in_flight: VecDeque<InFlightFetch<'_>> = VecDeque::new();
         loop {
             self.apply_changes().await;
+            self.await_stored_positions().await;
             let now = self.config.socket_clock.monotonic();
 
             let quota = &self.config.throttles.follower;
@@ -345,6 +349,19 @@ impl FetcherTask {
                     self.pause_lagging_partitions();
                 }
                 () = self.wait_for_work(now) => {}
+            }
+        }
+    }
+
+    /// Waits until the new positions are stored, and stops fetching the partitions whose position never will be.
+    async fn await_stored_positions(&mut self) {
+        for (key, position) in std::mem::take(&mut self.unstored_positions) {
+            let Some(partition) = self.partitions.get(&key).cloned() else { continue };
+            match partition.await_stored_position(&position).await {
+                Ok(()) => {}
+                // The command for the partition's new state is, or soon will be, in `commands`.
+                Err(FollowerAppendError::Overtaken) => _ = self.plan.unfollow(key),
+                Err(error) => self.mark_failed(key, &partition, &error),
             }
         }
     }
@@ -421,6 +438,7 @@ impl FetcherTask {
                 let offset = position.offset;
                 tracing::debug!(partition = %id, leader, offset, "following a partition");
                 self.plan.follow(key, position, partition.is_throttled_as_follower());
+                self.unstored_positions.insert(key, position);
                 self.partitions.insert(key, partition);
                 self.unused_since = None;
             }
@@ -539,7 +557,12 @@ impl FetcherTask {
         match result {
             // The leader could not serve the offset, although its log contains it. There may be a new leader.
             Ok(position) if out_of_range && position == requested => self.back_off(key),
-            Ok(position) => self.plan.update_position(key, position),
+            Ok(position) => {
+                if position.offset != requested.offset {
+                    self.unstored_positions.insert(key, position);
+                }
+                self.plan.update_position(key, position);
+            }
             // The response is stale. The command for the partition's new state is, or soon will be, in `commands`.
             Err(FollowerAppendError::Overtaken) => self.back_off(key),
             Err(error @ FollowerAppendError::Refused(_)) => {

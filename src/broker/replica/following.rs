@@ -133,6 +133,8 @@ impl Partition {
             self.high_watermark.store(high_watermark, Ordering::Release);
             inner.log.release_replicated_txns(high_watermark);
         }
+        // Start storing the records now, so that the partitions of one response share a round.
+        self.log_ends(&inner.log);
         let position = self.position(&inner);
         drop(inner);
 
@@ -291,7 +293,7 @@ impl Partition {
     }
 
     /// Rejects a response if the role, leader epoch or log end offset changed while its request was in flight.
-    fn check_fetch_position(
+    pub(super) fn check_fetch_position(
         &self,
         inner: &PartitionInner,
         requested: &FetchPosition,

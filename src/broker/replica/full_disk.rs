@@ -66,14 +66,14 @@ impl Partition {
         if let Some(disk_space) = disks.local_if_full()
             && !is_internal(&self.id.topic)
         {
-            if self.is_in_bucket() {
+            if self.shared_state.remote().is_some() {
                 return Err(PartitionAppendError::CacheFull);
             }
             let broker = format!("broker {} ({})", self.local_id, disk_space.root().display());
             return Err(PartitionAppendError::DiskFull(broker));
         }
 
-        if self.is_in_bucket() && self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
+        if self.shared_state.remote().is_some_and(RemoteFs::is_behind) {
             return Err(PartitionAppendError::StoreBehind);
         }
 

@@ -9,7 +9,7 @@
 //!            ▲             └── time: a follower was behind for too long ──────▶ request: ISR - follower ──┤
 //!            └── response or metadata image: the next partition epoch ◀─────────────────────────────────────┘
 //! ```
-//! - **The high watermark** is the smallest log end offset in the *maximal* ISR: the in-sync replicas plus any that the
+//! - **The high watermark** is the smallest stored offset in the *maximal* ISR: the in-sync replicas plus any that the
 //!   leader has asked the controller to add. It never decreases. It does not advance while fewer than
 //!   `min.insync.replicas` (capped at the replica count) are in sync. It also waits for a caught-up follower that is
 //!   eligible to join the ISR. Otherwise a busy leader would be ahead of that follower at every fetch, and the follower
@@ -50,6 +50,14 @@ pub(super) struct LeaderAndIsr {
     pub(super) replicas: Vec<NodeId>,
     pub(super) isr: Vec<NodeId>,
     pub(super) min_in_sync_replicas: i32,
+}
+
+/// The ends of the leader's log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct LogEnds {
+    pub(super) log_end: Offset,
+    /// The limit of the high watermark. The leader has not stored the records after it yet.
+    pub(super) committable_end: Offset,
 }
 
 /// The effects of an event.
@@ -169,22 +177,24 @@ pub(super) struct LeaderState {
     min_in_sync_replicas: i32,
     max_lag: Duration,
     log_end: Offset,
+    committable_end: Offset,
     high_watermark: Offset,
     /// The latest time that was passed in.
     now: Duration,
 }
 
 impl LeaderState {
-    /// Begins a leader epoch at `log_end`. `high_watermark` is the last known value.
+    /// Begins a leader epoch at the log end. `high_watermark` is the last known value.
     pub(super) fn new(
         local_id: NodeId,
         metadata: &LeaderAndIsr,
         high_watermark: Offset,
-        log_end: Offset,
+        ends: LogEnds,
         max_lag: Duration,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
     ) -> (LeaderState, IsrUpdateOutcome) {
+        let LogEnds { log_end, committable_end } = ends;
         let mut leadership = LeaderState {
             local_id,
             leader_epoch: metadata.leader_epoch,
@@ -198,6 +208,7 @@ impl LeaderState {
             min_in_sync_replicas: metadata.min_in_sync_replicas,
             max_lag,
             log_end,
+            committable_end,
             high_watermark,
             now,
         };
@@ -265,10 +276,10 @@ impl LeaderState {
         }
     }
 
-    /// Handles the log growing to `log_end`. In-sync replicas that were at the old end count as caught up as of now.
+    /// Handles an append, or its storage. In-sync replicas that were at the old end count as caught up as of now.
     pub(super) fn handle_append(
         &mut self,
-        log_end: Offset,
+        ends: LogEnds,
         now: Duration,
         eligible: IsrEligibilityFn<'_>,
     ) -> IsrUpdateOutcome {
@@ -279,7 +290,8 @@ impl LeaderState {
             }
         }
 
-        self.log_end = log_end;
+        self.log_end = ends.log_end;
+        self.committable_end = ends.committable_end;
         self.advance_high_watermark(eligible)
     }
 
@@ -456,7 +468,7 @@ impl LeaderState {
 
         debug_assert!(!self.is_follower(self.local_id), "the leader is not its own follower");
         // Also wait for followers that are joining the ISR. Otherwise, a busy leader would always be ahead of them.
-        let mut min_log_end = self.log_end;
+        let mut min_log_end = self.committable_end;
         for follower in &self.followers {
             if follower.log_end < min_log_end
                 && (self.is_in_maximal_isr(follower.node) || self.is_about_to_join(follower, eligible))
@@ -560,6 +572,14 @@ impl LeaderState {
 /// Returns whether `follower` is eligible for the ISR. Its broker epoch is unknown until its first fetch.
 fn may_join(follower: &FollowerState, eligible: IsrEligibilityFn<'_>) -> bool {
     follower.broker_epoch.is_some_and(|epoch| eligible(follower.node, epoch))
+}
+
+#[cfg(test)]
+impl LogEnds {
+    /// Returns the ends of a log whose records are all stored.
+    fn stored(log_end: Offset) -> LogEnds {
+        LogEnds { log_end, committable_end: log_end }
+    }
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@
 //! | the broker's partitions and their log directories | [`ReplicaManager`]; `roles` for metadata changes |
 //! | partition state and the write path | [`Partition`] |
 //! | the in-sync replicas and the high watermark | `isr`, a state machine without I/O |
+//! | storing records before they are acknowledged | `durability`; `group_commit` schedules the syncs |
 //! | consumer and follower reads | `reading`; `waiters` for delayed requests |
 //! | applying fetch responses on a follower | `following` |
 //! | replica fetching | `fetcher`; `session` plans requests, `link` sends them, `lost` tracks failures |
 //! | replication throttling | `throttle` |
 //! | compaction and file deletion | `cleaner`, `trash` |
 //! | planned handovers | `drain` |
-//! | slow appends | `stalls`; `disk_latency` for slow disk detection |
+//! | slow appends | `stalls` |
 //! | slow followers | `slow_followers`, `probation` |
 //! | detection and repair of corrupt logs | `scrub`, `repair` |
 //! | state that truncation, replacement and removal reset | `invalidation` |
@@ -27,13 +28,14 @@
 
 mod cleaner;
 mod coalescing;
-mod disk_latency;
 mod drain;
+mod durability;
 mod election_times;
 mod error;
 mod fetcher;
 mod following;
 mod full_disk;
+mod group_commit;
 mod invalidation;
 mod isr;
 mod link;

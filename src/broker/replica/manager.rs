@@ -407,11 +407,11 @@ impl ReplicaManager {
 
     /// Syncs the open logs one at a time until `should_stop` returns `true`, to shorten crash recovery. A log is not
     /// locked while it syncs.
-    pub fn advance_recovery_points(&self, now: Timestamp, should_stop: impl Fn() -> bool) {
+    pub fn advance_recovery_points(&self, should_stop: impl Fn() -> bool) {
         let sync = |partition: &Partition| {
             let Some(job) = partition.with_log(|log| log.checkpoint_job())? else { return Ok(()) };
-            let result = self.shared_state.stalls.sync(partition.id(), || job.run());
-            partition.with_log(|log| log.complete_flush(result, now))
+            let result = job.run();
+            partition.with_log(|log| log.complete_flush(result))
         };
         for partition in self.all_open().iter().take_while(|_| !should_stop()) {
             if let Err(error) = sync(partition).and_then(|()| partition.with_log(|log| log.save_manifest())) {
@@ -478,7 +478,7 @@ impl ReplicaManager {
     }
 
     /// Closes every log, writes the checkpoints, and marks the shutdown as clean if all logs are known to be complete.
-    pub fn close(&self, now: Timestamp) -> Result<(), StorageError> {
+    pub fn close(&self) -> Result<(), StorageError> {
         self.deletion_queue.empty(Timestamp::MAX);
 
         let mut last_error = None;
@@ -488,8 +488,7 @@ impl ReplicaManager {
         let sync_whole_volume = unsynced_count > MAX_INDIVIDUAL_SYNCS;
 
         for partition in &partitions {
-            let closed =
-                partition.with_log(|log| if sync_whole_volume { log.close_unsynced(now) } else { log.close(now) });
+            let closed = partition.with_log(|log| if sync_whole_volume { log.close_unsynced() } else { log.close() });
             if let Err(error) = closed {
                 tracing::error!(partition = %partition.id(), %error, "could not close a log");
                 last_error = Some(error);
@@ -511,14 +510,14 @@ impl ReplicaManager {
         }
 
         self.checkpoint()?;
-        match last_error {
-            Some(error) => Err(error),
-            // After an unclean shutdown, an unopened log has not been recovered yet, so the directory stays unclean.
-            None if self.dir.was_clean() || self.unopened_partitions.lock().is_empty() => {
-                self.dir.mark_clean(self.broker_epoch.load(Ordering::Acquire))
-            }
-            None => Ok(()),
+        // A log that could not be closed may need the journal.
+        last_error.map_or_else(|| self.dir.remove_journal(), Err)?;
+
+        // After an unclean shutdown, an unopened log has not been recovered yet, so the directory stays unclean.
+        if self.dir.was_clean() || self.unopened_partitions.lock().is_empty() {
+            self.dir.mark_clean(self.broker_epoch.load(Ordering::Acquire))?;
         }
+        Ok(())
     }
 
     /// Fsyncs the manifests that have changed. They are not rebuilt after a clean shutdown.
@@ -593,7 +592,7 @@ mod tests {
         };
         let written = || checkpoint::read(fs.as_ref(), Path::new("/data"), checkpoint::RECOVERY_POINT).unwrap();
         let manager = start(&fs);
-        append(&manager).with_log(|log| log.flush(0)).unwrap();
+        append(&manager).with_log(|log| log.flush()).unwrap();
         manager.checkpoint().unwrap();
         // Let the directory rename succeed, and fail every operation after it.
         let at = fs.operations() + 1;
@@ -667,10 +666,10 @@ mod tests {
         let fs = Arc::new(MemoryFs::new());
         let first = start(&fs);
         first.set_broker_epoch(5);
-        first.close(0).unwrap();
+        first.close().unwrap();
         drop(first);
         let second = start(&fs);
-        second.close(0).unwrap();
+        second.close().unwrap();
         drop(second);
         let third = start(&fs);
         assert_eq!(third.dir().previous_broker_epoch(), Some(5));
@@ -678,7 +677,7 @@ mod tests {
         drop(third);
         let fourth = start(&fs);
         assert_eq!(fourth.dir().previous_broker_epoch(), None);
-        fourth.close(0).unwrap();
+        fourth.close().unwrap();
         drop(fourth);
         assert_eq!(start(&fs).dir().previous_broker_epoch(), Some(-1));
     }

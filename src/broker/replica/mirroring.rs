@@ -120,8 +120,7 @@ impl Partition {
 
         let replication =
             PendingProduceAck { offset: log.log_end_offset(), leadership_period: inner.leadership_period };
-        let committable_end = self.committable(replication.offset);
-        let effects = leadership.handle_append(committable_end, self.shared_state.now(), &self.isr_eligibility());
+        let effects = leadership.handle_append(self.log_ends(log), self.shared_state.now(), &self.isr_eligibility());
         self.publish_leader_state(inner);
         drop(guard);
 

@@ -115,12 +115,20 @@ impl ReplicaManager {
             accept_missing_start(&mut log)?;
         }
 
+        // After a crash, acknowledged records may be only in the page cache. Readers must see them immediately.
+        if log.committable_end() < log.log_end_offset()
+            && !self.dir.is_remote()
+            && let Some(job) = log.sync_job()
+        {
+            log.complete_store(job.run())?;
+        }
+
         let high_watermark = self.checkpoints.lock().high_watermarks.get(id).copied().unwrap_or(0);
         // Records in the object store are committed.
         let high_watermark = high_watermark.max(start.map_or(0, |start| start.offset));
         let shared_state = self.shared_state.clone();
         let now = self.clock.monotonic();
-        let partition = Arc::new(Partition::new(spec, log, high_watermark, shared_state, now));
+        let partition = Partition::new(spec, log, high_watermark, shared_state, now);
 
         self.open_partitions.write().entry(id.topic.clone()).or_default().insert(id.partition, partition.clone());
         self.unopened_partitions.lock().remove(id);

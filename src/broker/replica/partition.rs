@@ -5,20 +5,19 @@
 //!
 //! | role | written by | the high watermark moves |
 //! |---|---|---|
-//! | leader | producers ([`Partition::append`]) | when all in-sync replicas have the records ([`isr`](super::isr)) |
+//! | leader | producers ([`Partition::append`]) | when all in-sync replicas have [stored](super::durability) the records ([`isr`](super::isr)) |
 //! | follower | its fetches from the leader ([`following`](super::following)) | with the leader's responses |
 //!
-//! If the leader is the only replica, the high watermark moves with each append.
-//!
-//! Waiting requests are kept in two lists. Followers wait for the log to grow, while consumers and acks=all produce
-//! requests wait for the high watermark. [`reading`](super::reading) serves followers and consumers.
+//! Waiting requests are kept in three lists. Followers wait for the log to grow, consumers and acks=all produce requests
+//! for the high watermark, and acks=1 requests for the stored end. [`reading`](super::reading) serves followers and
+//! consumers.
 
 mod append;
 
 pub use self::append::RequiredAcks;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -36,7 +35,6 @@ use super::PartitionSpec;
 use super::error::LeaderHint;
 use super::isr::{IsrProposal, IsrState, IsrUpdateOutcome, LeaderAndIsr, LeaderState};
 use super::lost_records::RecordLoss;
-use super::remote_dir::ON_DISK;
 use super::shared_state::{IsrChangeRequest, SharedReplicaState};
 use super::throttle::ThrottledReplicaRoles;
 use super::waiters::{FetchSessionPartitionWatches, PartitionWaiter, PartitionWaiters};
@@ -105,8 +103,12 @@ pub struct Partition {
     pub(super) high_watermark: AtomicI64,
     /// The log end offset when this broker last became the leader.
     epoch_start_offset: AtomicI64,
-    /// The offset up to which the log is durable in the object store (see [`remote_dir`](super::remote_dir)).
-    pub(super) stored_end: AtomicI64,
+    /// The stored end of a log in an object store, for the upload hook, which must not wait for the lock.
+    pub(super) uploaded_end: AtomicI64,
+    /// Whether a request to store the log is pending, and whether a timer will make one. Both change under the lock.
+    pub(super) is_store_requested: AtomicBool,
+    pub(super) has_store_timer: AtomicBool,
+    pub(super) weak_self: Weak<Partition>,
     /// The log end offset when the log was opened. The records before it are from earlier runs of the broker.
     pub(super) initial_end: Offset,
     /// The last leader epoch in which a damaged replica may fetch ([`repair`](super::repair)).
@@ -121,6 +123,8 @@ pub struct Partition {
     pub(super) watches: FetchSessionPartitionWatches,
     /// The requests that wait for the high watermark.
     pub(super) commit_waiters: PartitionWaiters,
+    /// The requests that wait for the stored end.
+    pub(super) store_waiters: PartitionWaiters,
     pub(super) shared_state: Arc<SharedReplicaState>,
     /// The counters of the partition's topic, if the broker has metrics.
     traffic: Option<Arc<TopicTrafficCounters>>,
@@ -134,13 +138,13 @@ impl Partition {
         high_watermark: Offset,
         shared_state: Arc<SharedReplicaState>,
         now: Duration,
-    ) -> Partition {
+    ) -> Arc<Partition> {
         // Recovery or retention may have shortened the log since the checkpoint.
         let high_watermark = high_watermark.clamp(log.log_start_offset(), log.log_end_offset());
-        // If the log dir is in an object store, the high watermark also waits for uploads. On a disk, it does not.
-        let stored_end = if shared_state.remote().is_some() { log.log_end_offset() } else { ON_DISK };
 
-        let partition = Partition {
+        let partition = Arc::new_cyclic(|weak_self| Partition {
+            weak_self: weak_self.clone(),
+            uploaded_end: AtomicI64::new(log.stored_end()),
             initial_end: log.log_end_offset(),
             max_fetch_epoch: Mutex::new(None),
             id: spec.id.clone(),
@@ -162,7 +166,8 @@ impl Partition {
             partition_epoch: AtomicI32::new(-1),
             high_watermark: AtomicI64::new(high_watermark),
             epoch_start_offset: AtomicI64::new(0),
-            stored_end: AtomicI64::new(stored_end),
+            is_store_requested: AtomicBool::new(false),
+            has_store_timer: AtomicBool::new(false),
             min_in_sync_replicas: AtomicI32::new(spec.min_in_sync_replicas),
             meets_isr_floor: AtomicBool::new(true),
             throttled_as_leader: AtomicBool::new(false),
@@ -170,9 +175,10 @@ impl Partition {
             append_waiters: PartitionWaiters::default(),
             watches: FetchSessionPartitionWatches::default(),
             commit_waiters: PartitionWaiters::default(),
+            store_waiters: PartitionWaiters::default(),
             traffic: shared_state.metrics.counters().map(|counters| counters.topics.for_topic(&spec.id.topic)),
             shared_state,
-        };
+        });
 
         partition.apply(spec, now);
         partition
@@ -217,10 +223,10 @@ impl Partition {
                 }
                 ReplicaRole::Following => {
                     let high_watermark = self.high_watermark();
-                    let log_end = self.committable(inner.log.log_end_offset());
+                    let ends = self.log_ends(&inner.log);
                     let max_lag = self.shared_state.max_lag();
                     let (leadership, effects) =
-                        LeaderState::new(spec.local_id, &metadata, high_watermark, log_end, max_lag, now, eligible);
+                        LeaderState::new(spec.local_id, &metadata, high_watermark, ends, max_lag, now, eligible);
                     inner.role = ReplicaRole::Leading(Box::new(leadership));
                     inner.produced_end = 0;
                     effects
@@ -244,7 +250,7 @@ impl Partition {
         self.apply_effects(effects);
         if has_new_leader_epoch {
             // Waiting requests have an older leader epoch and must get an error.
-            self.commit_waiters.wake_all();
+            self.wake_all_waiters();
         }
         if has_new_state {
             // A replica that was removed from the ISR must fetch again to rejoin.
@@ -279,7 +285,7 @@ impl Partition {
         drop(inner);
 
         self.wake_followers();
-        self.commit_waiters.wake_all();
+        self.wake_all_waiters();
     }
 
     /// Publishes the leader's high watermark and partition epoch to readers that do not take the lock.
@@ -447,10 +453,8 @@ impl Partition {
     /// # Errors
     /// The log cannot be written.
     pub fn resume_after_remote_log(&self, start: &TieredLogStart, now: Timestamp) -> Result<(), StorageError> {
-        let mut guard = self.inner.lock();
-        let inner = &mut *guard;
-        let ReplicaRole::Leading(leadership) = &mut inner.role else { return Ok(()) };
-        if inner.log.log_end_offset() > 0 {
+        let mut inner = self.inner.lock();
+        if matches!(inner.role, ReplicaRole::Following) || inner.log.log_end_offset() > 0 {
             return Ok(());
         }
 
@@ -462,12 +466,7 @@ impl Partition {
         inner.log.restart_after_remote_log(start, now)?;
         inner.log.assign_leader_epoch(self.leader_epoch());
 
-        let end = self.committable(inner.log.log_end_offset());
-        let effects = leadership.handle_append(end, self.shared_state.now(), &self.isr_eligibility());
-        self.publish_leader_state(inner);
-        drop(guard);
-
-        self.apply_effects(effects);
+        self.publish_stored_end(inner);
         self.wake_followers();
         Ok(())
     }
@@ -590,7 +589,12 @@ impl Partition {
     /// Applies a new configuration. Returns whether the partition is or was throttled.
     pub fn reconfigure(&self, config: LogConfig, min_in_sync_replicas: i32, throttled: ThrottledReplicaRoles) -> bool {
         self.min_in_sync_replicas.store(min_in_sync_replicas, Ordering::Relaxed);
-        self.with_log(|log| log.set_config(config));
+        let mut inner = self.inner.lock();
+        inner.log.set_config(config);
+        // A timer for an earlier `flush.ms` must not delay a shorter one.
+        self.has_store_timer.store(false, Ordering::Relaxed);
+        self.publish_stored_end(inner);
+
         self.with_leadership(|leadership| {
             leadership.set_min_in_sync_replicas(min_in_sync_replicas, &self.isr_eligibility())
         });

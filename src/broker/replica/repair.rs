@@ -261,8 +261,7 @@ impl ReplicaManager {
             // Make the new log durable before the old one is released.
             let job = partition.with_log(|log| log.flush_job());
             if let Some(result) = job.map(|job| job.run()) {
-                partition
-                    .with_log(|log| log.complete_flush(result, self.clock.now()).and_then(|()| log.save_manifest()))?;
+                partition.with_log(|log| log.complete_flush(result).and_then(|()| log.save_manifest()))?;
             }
             if self.dir.strays()?.contains(&old.path) {
                 self.release_old_log(&partition, &old)?;

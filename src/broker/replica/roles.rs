@@ -218,26 +218,6 @@ impl ReplicaManager {
         Vec::from_iter(self.fetchers.response_delays(now))
     }
 
-    /// Runs a small write, and includes its duration in the disk latency tracking, as for an append.
-    pub fn time_write<T>(&self, write: impl FnOnce() -> T) -> T {
-        self.shared_state.stalls.time_write(write).0
-    }
-
-    /// Returns the age of the oldest write in progress.
-    pub fn longest_pending_write(&self) -> Duration {
-        self.shared_state.stalls.longest_pending_write()
-    }
-
-    /// Returns whether the disk is near its limit.
-    pub fn is_disk_busy(&self) -> bool {
-        self.shared_state.stalls.is_disk_busy()
-    }
-
-    /// Returns the mean duration of the recent slow writes, if the disk is slow.
-    pub fn slow_write_time(&self) -> Option<Duration> {
-        self.shared_state.stalls.slow_write_time()
-    }
-
     /// Like [`ReplicaManager::start_fetchers`], with a custom leader connector, such as an in-memory one for tests.
     pub(super) fn start_fetchers_over(&self, config: FetcherConfig) {
         self.fetchers.start(config);

@@ -20,9 +20,10 @@ use super::election_times::ElectionTimes;
 use super::error::FollowerAppendError;
 use super::following::FetchPosition;
 use super::full_disk::DiskStatus;
+use super::group_commit::GroupCommit;
 use super::lost_records::RecordLosses;
 use super::slow_followers::SlowFollowers;
-use super::stalls::DiskStallMonitor;
+use super::stalls::AppendStallMonitor;
 use super::throttle::ReplicationThrottles;
 
 /// Returns whether a broker may join an ISR, given its ID and the broker epoch that it sent (-1 matches any epoch).
@@ -66,7 +67,8 @@ pub(super) struct SharedReplicaState {
     pub(super) disk_status: DiskStatus,
     /// The file system, if the log dir is in an object store.
     bucket: OnceLock<SharedFs>,
-    pub(super) stalls: DiskStallMonitor,
+    pub(super) stalls: AppendStallMonitor,
+    pub(super) group_commit: GroupCommit,
     pub(super) slow_followers: SlowFollowers,
     pub(super) draining: DrainingPartitions,
     /// Whether a log start offset has moved and needs to be checkpointed.
@@ -89,7 +91,8 @@ impl SharedReplicaState {
             truncation_hook: OnceLock::new(),
             clock_check: OnceLock::new(),
             draining: DrainingPartitions::new(socket_clock.clone()),
-            stalls: DiskStallMonitor::new(socket_clock, metrics.clone()),
+            group_commit: GroupCommit::new(socket_clock.clone()),
+            stalls: AppendStallMonitor::new(socket_clock, metrics.clone()),
             slow_followers: SlowFollowers::default(),
             metrics,
             disk_status: DiskStatus::default(),

@@ -1,4 +1,4 @@
-//! Counts and logs slow appends and syncs, and keeps the async runtime responsive during a slow append.
+//! Counts and logs slow appends, and keeps the async runtime responsive during a slow append.
 //!
 //! An append writes directly on a runtime worker, because a thread handoff would cost more than the write. But while
 //! that worker waits for the disk, the idle workers are parked, and nothing polls sockets and timers. A watchdog thread
@@ -7,22 +7,19 @@
 //! Appends never occupy every worker, because a hung disk would then stop heartbeats and health checks too. When all
 //! workers but one are appending, the next append first hands its worker's tasks to another thread.
 
-use std::panic::{self, AssertUnwindSafe};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::thread::{self, Thread};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::MutexGuard;
 use strandline_common::blocking::{self, DiskMutex};
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::TopicPartition;
+use strandline_common::disk_health::STALL;
 use strandline_common::supervisor::Supervisor;
 use strandline_log::Log;
-use strandline_metrics::{Metrics, STALL};
+use strandline_metrics::Metrics;
 use tokio::runtime::{Handle, RuntimeFlavor};
-
-use super::disk_latency::DiskLatency;
 
 /// How often the watchdog checks for appends in progress.
 const TICK: Duration = Duration::from_millis(5);
@@ -30,12 +27,11 @@ const TICK: Duration = Duration::from_millis(5);
 /// The number of appends that occupy a worker. It is process-wide, because embedded brokers share a runtime.
 static OCCUPIED_WORKERS: AtomicUsize = AtomicUsize::new(0);
 
-/// Measures the duration of one broker's appends and syncs.
-pub(super) struct DiskStallMonitor {
+/// Measures the duration of one broker's appends.
+pub(super) struct AppendStallMonitor {
     clock: SharedClock,
     metrics: Metrics,
     appends: Arc<InFlightAppendCounter>,
-    latency: Mutex<DiskLatency>,
     /// The watchdog thread, started by the first append on a runtime. `None` for a single-threaded runtime.
     watchdog: OnceLock<Option<Thread>>,
 }
@@ -56,16 +52,10 @@ impl Drop for InFlightAppendGuard<'_> {
     }
 }
 
-impl DiskStallMonitor {
+impl AppendStallMonitor {
     /// Creates a monitor. `clock` must be the socket clock, which tests do not advance manually.
-    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> DiskStallMonitor {
-        DiskStallMonitor {
-            clock,
-            metrics,
-            appends: Arc::default(),
-            latency: Mutex::default(),
-            watchdog: OnceLock::new(),
-        }
+    pub(super) fn new(clock: SharedClock, metrics: Metrics) -> AppendStallMonitor {
+        AppendStallMonitor { clock, metrics, appends: Arc::default(), watchdog: OnceLock::new() }
     }
 
     /// Locks a partition, and returns the guard and the time spent waiting.
@@ -81,7 +71,9 @@ impl DiskStallMonitor {
     pub(super) fn append<T>(&self, log: &mut Log, lock_wait: Duration, append: impl FnOnce(&mut Log) -> T) -> T {
         let _in_progress = self.begin();
         let before = log_progress(log);
-        let (result, duration) = self.time_write(|| leaving_a_worker_free(|| append(log)));
+        let began = self.clock.monotonic();
+        let result = leaving_a_worker_free(|| append(log));
+        let duration = self.clock.monotonic().saturating_sub(began);
 
         if lock_wait + duration > STALL {
             if let Some(counters) = self.metrics.counters() {
@@ -90,46 +82,6 @@ impl DiskStallMonitor {
             let ms = (lock_wait + duration).as_millis();
             let waited_for = stall_cause(lock_wait > duration, before, log_progress(log));
             tracing::info!(partition = %log.partition(), ms, waited_for, "an append stalled");
-        }
-        result
-    }
-
-    /// Runs a write that counts towards the disk's latency, and returns its duration.
-    pub(super) fn time_write<T>(&self, write: impl FnOnce() -> T) -> (T, Duration) {
-        let began = self.clock.monotonic();
-        self.latency.lock().begin(began);
-        // A write that panics must not look like a hung disk afterwards.
-        let result = panic::catch_unwind(AssertUnwindSafe(write));
-
-        let now = self.clock.monotonic();
-        self.latency.lock().end(began, now);
-        (result.unwrap_or_else(|payload| panic::resume_unwind(payload)), now.saturating_sub(began))
-    }
-
-    pub(super) fn longest_pending_write(&self) -> Duration {
-        self.latency.lock().longest_pending(self.clock.monotonic())
-    }
-
-    pub(super) fn is_disk_busy(&self) -> bool {
-        self.latency.lock().is_busy(self.clock.monotonic())
-    }
-
-    pub(super) fn slow_write_time(&self) -> Option<Duration> {
-        self.latency.lock().slow_write_time(self.clock.monotonic())
-    }
-
-    /// Runs a sync, and reports a stall if it takes too long. Appends do not wait for it, but it can delay any other
-    /// disk I/O.
-    pub(super) fn sync<T>(&self, partition: &TopicPartition, sync: impl FnOnce() -> T) -> T {
-        let began = self.clock.monotonic();
-        let result = sync();
-        let duration = self.clock.monotonic().saturating_sub(began);
-
-        if duration > STALL {
-            if let Some(counters) = self.metrics.counters() {
-                counters.sync_stalls.add(1);
-            }
-            tracing::info!(%partition, ms = duration.as_millis(), "a sync of segments stalled");
         }
         result
     }
@@ -149,7 +101,7 @@ impl DiskStallMonitor {
     }
 }
 
-impl Drop for DiskStallMonitor {
+impl Drop for AppendStallMonitor {
     fn drop(&mut self) {
         self.appends.is_stopped.store(true, Ordering::SeqCst);
         if let Some(Some(watchdog)) = self.watchdog.get() {
@@ -223,6 +175,7 @@ mod tests {
     use std::sync::mpsc;
 
     use strandline_common::clock::{ManualClock, SystemClock};
+    use strandline_common::ids::TopicPartition;
     use strandline_log::fs::memory::MemoryFs;
     use strandline_log::{FileCache, LogConfig, LogOptions};
 
@@ -249,21 +202,10 @@ mod tests {
         let clock = ManualClock::new(0);
         let metrics = Metrics::counting();
         let mut log = log();
-        let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
+        let stalls = AppendStallMonitor::new(clock.clone(), metrics.clone());
         for (lock_wait, took, count) in [(0, 50, 0), (0, 51, 1), (30, 30, 2), (10, 10, 2)] {
             stalls.append(&mut log, Duration::from_millis(lock_wait), |_| clock.advance(Duration::from_millis(took)));
             assert_eq!(metrics.counters().unwrap().append_stalls.get(), count);
-        }
-    }
-
-    #[test]
-    fn slow_sync_is_counted_as_a_stall() {
-        let clock = ManualClock::new(0);
-        let metrics = Metrics::counting();
-        let stalls = DiskStallMonitor::new(clock.clone(), metrics.clone());
-        for (took, count) in [(50, 0), (51, 1), (10, 1)] {
-            stalls.sync(&TopicPartition::new("flights", 0), || clock.advance(Duration::from_millis(took)));
-            assert_eq!(metrics.counters().unwrap().sync_stalls.get(), count);
         }
     }
 
@@ -277,7 +219,7 @@ mod tests {
             stall_cause(is_lock, before, log_progress(&log))
         };
         assert_eq!(cause_of(false, |_| ()), "the write");
-        assert_eq!(cause_of(false, |log| log.flush(0).unwrap()), "a sync");
+        assert_eq!(cause_of(false, |log| log.flush().unwrap()), "a sync");
         assert_eq!(cause_of(false, |log| log.roll(0).unwrap()), "a new segment");
         assert_eq!(cause_of(true, |_| ()), "the lock of the partition");
     }
@@ -289,7 +231,7 @@ mod tests {
         let (fired, has_fired) = mpsc::channel();
         let appending = runtime.spawn(async move {
             let clock = SystemClock::shared();
-            let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());
+            let stalls = AppendStallMonitor::new(clock.clone(), Metrics::default());
             let timer = clock.sleep(Duration::from_millis(100));
             tokio::spawn(async move {
                 timer.await;
@@ -316,7 +258,7 @@ mod tests {
                 releases.push(release);
                 let began = began.clone();
                 runtime.spawn(async move {
-                    let stalls = DiskStallMonitor::new(SystemClock::shared(), Metrics::default());
+                    let stalls = AppendStallMonitor::new(SystemClock::shared(), Metrics::default());
                     stalls.append(&mut log(), Duration::ZERO, |_| {
                         began.send(()).unwrap();
                         released.recv()
@@ -332,7 +274,7 @@ mod tests {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
         let _entered = runtime.enter();
         let clock = SystemClock::shared();
-        let stalls = DiskStallMonitor::new(clock.clone(), Metrics::default());
+        let stalls = AppendStallMonitor::new(clock.clone(), Metrics::default());
         drop(stalls.begin());
         let appends = Arc::downgrade(&stalls.appends);
         assert_eq!(appends.strong_count(), 2);

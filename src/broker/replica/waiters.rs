@@ -63,6 +63,23 @@ impl PartitionWaiters {
         self.version()
     }
 
+    /// Waits until `result` returns a value. It must do so once `offset` is reached.
+    pub(super) async fn until<T>(&self, offset: Offset, result: impl Fn() -> Option<T>) -> T {
+        if let Some(result) = result() {
+            return result;
+        }
+
+        let waiter = PartitionWaiter::new();
+        loop {
+            // Register before checking, so that a wakeup between the two steps is not lost.
+            self.add(&waiter, offset);
+            if let Some(result) = result() {
+                return result;
+            }
+            waiter.woken().await;
+        }
+    }
+
     /// Wakes and removes the waiters whose target offset is at most `offset`.
     pub(super) fn wake(&self, offset: Offset) {
         let mut list = self.list.lock();

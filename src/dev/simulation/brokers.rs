@@ -23,6 +23,7 @@ use strandline_replica::{
 };
 
 use super::commits::Coordinator;
+use super::power_cuts::JOURNAL_FILE_BYTES;
 use super::{CONTROLLER, InjectedBug, MIN_IN_SYNC, NOW, TOPIC, World};
 
 /// How many of its own turns a follower waits for a fetch response before resending.
@@ -154,6 +155,7 @@ impl World {
         let fs = ErrorReportingFs::wrap(disk, move |_, _| has_failed.store(true, Ordering::Relaxed));
 
         let dir = LogDir::open(FileCache::new(fs, 64), Path::new(DATA), "test").unwrap();
+        let dir = dir.with_journal_file_bytes(JOURNAL_FILE_BYTES);
         let previous_epoch = dir.previous_broker_epoch();
         let manager = ReplicaManager::new(dir, node.clock.clone()).unwrap();
         let isr_requests = manager.isr_requests().unwrap();
@@ -288,6 +290,7 @@ impl World {
         let min_in_sync = if self.injected_bug == InjectedBug::AcknowledgesAlone { 1 } else { MIN_IN_SYNC };
         let log = self.log.clone();
         let forgets = self.injected_bug == InjectedBug::ForgetsBatchesInFlight;
+        let commits_unstored = self.injected_bug == InjectedBug::CommitsBeforeStoring;
 
         let up = self.up(id).unwrap();
         let Some(spec) = spec(&up.image, id, min_in_sync, log) else { return };
@@ -320,6 +323,11 @@ impl World {
             partition.with_log(|log| log.producers_mut().forget_history());
         }
 
+        if commits_unstored {
+            partition
+                .with_log(|log| log.set_config(LogConfig { write_caching: spec.leader == id, ..spec.config.clone() }));
+        }
+
         let before = partition.leader_epoch();
         up.manager.apply(vec![spec.clone()]);
         // This replaces a log from an earlier assignment, unless the disk fails.
@@ -345,6 +353,7 @@ impl World {
             return;
         }
 
+        let waits_for_disk = self.is_durable() && self.injected_bug != InjectedBug::FetchesBeforeStoring;
         let up = self.up(id).unwrap();
         if up.turns_until_refetch > 0 {
             up.turns_until_refetch -= 1;
@@ -360,6 +369,10 @@ impl World {
                 Err(error) => return self.stop_on(id, &error),
             },
         };
+
+        if waits_for_disk && !matches!(partition.check_stored(&position), Some(Ok(()))) {
+            return;
+        }
 
         up.turns_until_refetch = FETCH_TIMEOUT_TURNS;
         self.messages.push_back(Message::Fetch { from: id, to: leader, at: position, epoch });

@@ -299,7 +299,7 @@ impl Cluster {
         let index = self.transaction_coordinator();
         let Some(partition) = self.brokers[index].partition().filter(|partition| partition.size() > 0) else { return };
         let now = self.now();
-        partition.with_log(|log| log.flush(now).and_then(|()| log.save_manifest())).unwrap();
+        partition.with_log(|log| log.flush().and_then(|()| log.save_manifest())).unwrap();
         let segments = partition.with_log(|log| log.segment_infos(now)).unwrap();
         let segment = segments[self.one_of(segments.len())];
         let position = self.one_of(segment.bytes as usize);

@@ -39,7 +39,7 @@ impl World {
     fn corrupt_replica(&mut self, id: NodeId) {
         let Some(partition) = self.partition(id) else { return };
         let now = self.wall(id);
-        partition.with_log(|log| log.flush(now).and_then(|()| log.save_manifest())).unwrap();
+        partition.with_log(|log| log.flush().and_then(|()| log.save_manifest())).unwrap();
 
         let committed = partition.log_start_offset()..=partition.high_watermark();
         let mut segments = partition.with_log(|log| log.segment_infos(now)).unwrap();

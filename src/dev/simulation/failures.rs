@@ -35,6 +35,8 @@ impl World {
         self.trace(|| format!("{id} is killed, power {power}"));
         if power {
             self.lose_power(id, self.nodes[&id].fs.operations());
+        } else if self.is_durable() && self.chance(80) {
+            self.cut_power(id, self.nodes[&id].fs.operations());
         }
     }
 
@@ -51,7 +53,7 @@ impl World {
         self.cut_disk(id, at);
     }
 
-    fn cut_disk(&mut self, id: NodeId, at: usize) {
+    pub(super) fn cut_disk(&mut self, id: NodeId, at: usize) {
         let seed = self.one_of(1 << 30) as u64;
         let node = self.nodes.get_mut(&id).unwrap();
         node.fs = Arc::new(node.fs.crash(at, &mut choices(seed)));
@@ -124,13 +126,12 @@ impl World {
             return;
         }
 
-        let may_lose = self.may_fall(id, Crash::PowerLoss);
+        let may_lose = self.may_fall(id, if self.is_durable() { Crash::Process } else { Crash::PowerLoss });
         let Some(up) = self.nodes.get_mut(&id).and_then(|node| node.process.take()) else { return };
-        let now = self.wall(id);
         let from = self.nodes[&id].fs.operations();
 
         let end = up.manager.get(TOPIC, 0).map(|partition| partition.log_end_offset());
-        let closed = up.manager.close(now);
+        let closed = up.manager.close();
         let epoch = up.epoch.or(up.previous_epoch).unwrap_or(-1);
         drop(up);
         self.forget(id);
@@ -147,7 +148,7 @@ impl World {
             let at = from + self.one_of(to - from + 1);
             self.trace(|| format!("its power is lost after {} of {} writes", at - from, to - from));
             self.nodes.get_mut(&id).unwrap().clean_shutdown_epoch = None;
-            self.lose_power(id, at);
+            if self.is_durable() { self.cut_power(id, at) } else { self.lose_power(id, at) }
         } else if stopped.is_some() && self.corrupted.is_empty() && self.chance(30) {
             self.trace(|| "its power is lost after that".to_owned());
             self.cut_disk(id, to);

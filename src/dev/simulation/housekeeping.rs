@@ -35,13 +35,13 @@ impl World {
 
         let (what, done) = match which {
             0 if wrong == InjectedBug::TrustsWhatIsNotSynced => {
-                let trusted = partition.with_log(|log| log.flush_job().map(|job| log.complete_flush(job.skip(), now)));
+                let trusted = partition.with_log(|log| log.flush_job().map(|job| log.complete_flush(job.skip())));
                 ("synced", trusted.unwrap_or(Ok(())))
             }
-            0 => ("synced", partition.with_log(|log| log.flush(now))),
+            0 => ("synced", partition.with_log(|log| log.flush())),
             1 => ("written down", manager.checkpoint()),
             2 => {
-                manager.advance_recovery_points(now, || false);
+                manager.advance_recovery_points(|| false);
                 ("checkpointed", Ok(()))
             }
             3 => {

@@ -23,6 +23,7 @@
 //! | recovery | once all faults have stopped, the replicas are on their assigned brokers, in sync and equal |
 //!
 //! Half of the seeds use eligible leader replicas (KIP-966), so that replicas that leave the ISR stay eligible.
+//! A topic either has `write.caching`, or stores records before it acknowledges them ([`power_cuts`]).
 //! [`promise`] describes the guarantees in each mode, and hence which faults may be injected.
 //!
 //! These events occur during a run:
@@ -66,6 +67,7 @@ mod housekeeping;
 mod lifecycles;
 mod moves;
 mod outages;
+mod power_cuts;
 mod promise;
 mod runs;
 mod shares;
@@ -153,6 +155,10 @@ enum InjectedBug {
     ElectsTheLastLeader,
     /// A follower rejects a batch that starts before its log end offset, even though its log is empty.
     RefusesAnEarlierBatch,
+    /// A follower fetches again before it has stored the previous response.
+    FetchesBeforeStoring,
+    /// A leader advances the high watermark before it has stored the records.
+    CommitsBeforeStoring,
 }
 
 /// Statistics about a run, which show that the risky events actually occurred.
@@ -175,6 +181,10 @@ struct RunStats {
     repaired: usize,
     corrupted_two: usize,
     interrupted_repairs: usize,
+    rounds: usize,
+    /// How often a broker without `write.caching` lost power, and how often that interrupted its recovery.
+    power_cuts: usize,
+    interrupted_recoveries: usize,
 }
 
 impl std::ops::AddAssign for RunStats {
@@ -193,6 +203,9 @@ impl std::ops::AddAssign for RunStats {
         self.repaired += more.repaired;
         self.corrupted_two += more.corrupted_two;
         self.interrupted_repairs += more.interrupted_repairs;
+        self.rounds += more.rounds;
+        self.power_cuts += more.power_cuts;
+        self.interrupted_recoveries += more.interrupted_recoveries;
     }
 }
 
@@ -351,6 +364,7 @@ impl World {
             _ => {}
         }
 
+        self.store(id);
         self.ask_controller(id);
         self.complete_reassignment();
         self.settle();
@@ -389,6 +403,7 @@ impl World {
                 self.receive_metadata(id);
                 self.heartbeat(id);
                 self.agree();
+                self.store(id);
                 self.fetch(id);
                 self.ask_controller(id);
             }

@@ -2,7 +2,8 @@
 //!
 //! A broker *crashes* when it stops without closing its logs, because it is killed, its disk is full, or it loses
 //! power. Only a power loss also loses records, namely the unsynced ones, but the controller cannot tell these cases
-//! apart.
+//! apart. The rest of this page is about topics with `write.caching` and about lost disks. For other topics, a power
+//! loss is no worse than a kill ([`power_cuts`](super::power_cuts)).
 //!
 //! **Without eligible leader replicas**, every ISR member has all acknowledged records, and the last member stays in
 //! the ISR whatever happened to its disk. So nothing is lost if one broker loses power while two others are in sync,

@@ -9,7 +9,18 @@ fn run(seed: u64, wrong: InjectedBug, verbose: bool) -> RunStats {
 
 /// Like [`run`], but also calls `faults` periodically to inject additional faults.
 fn run_with(seed: u64, wrong: InjectedBug, verbose: bool, faults: fn(&mut World)) -> RunStats {
+    run_world(seed, World::new(seed, wrong), verbose, faults)
+}
+
+/// Runs one seed without `write.caching`.
+fn run_with_power_cuts(seed: u64, wrong: InjectedBug, verbose: bool) -> RunStats {
     let mut world = World::new(seed, wrong);
+    world.log.write_caching = false;
+    run_world(seed, world, verbose, World::crash_some)
+}
+
+fn run_world(seed: u64, mut world: World, verbose: bool, faults: fn(&mut World)) -> RunStats {
+    let wrong = world.injected_bug;
     if verbose {
         world.event_log.reserve(STEPS);
     }
@@ -73,6 +84,23 @@ fn simulation_preserves_invariants_under_random_faults() {
 }
 
 #[test]
+fn any_set_of_brokers_can_lose_power_without_losing_an_acknowledged_or_consumed_record() {
+    if let Some(seed) = number("STRANDLINE_SEED") {
+        println!("seed {seed}: {:?}", run_with_power_cuts(seed, InjectedBug::None, true));
+        return;
+    }
+
+    let mut seen = RunStats::default();
+    for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 100) {
+        seen += run_with_power_cuts(seed, InjectedBug::None, false);
+    }
+    println!("{seen:?}");
+    let RunStats { acknowledged, committed, rounds, power_cuts, interrupted_recoveries, ended_all, .. } = seen;
+    let counts = [acknowledged, committed, rounds, power_cuts, interrupted_recoveries, ended_all];
+    assert!(counts.into_iter().all(|count| count >= 10), "an event is too rare: {seen:?}");
+}
+
+#[test]
 fn corrupted_replicas_are_repaired_without_losing_or_changing_a_record() {
     let faults = |world: &mut World| {
         // Three replicas are rarely in sync amid the other faults.
@@ -103,6 +131,8 @@ fn some_seed_notices(wrong: InjectedBug, first: u64) {
 
 /// Checks that, with the injected bug, some seed starting at `first` fails with a message that contains `text`.
 fn some_seed_reports(wrong: InjectedBug, first: u64, text: &str) {
+    let needs_power_cuts = matches!(wrong, InjectedBug::FetchesBeforeStoring | InjectedBug::CommitsBeforeStoring);
+    let run = if needs_power_cuts { run_with_power_cuts } else { run };
     let panic_of = |seed| std::panic::catch_unwind(|| run(seed, wrong, false)).err();
     let lost = (first..first + 500)
         .find_map(|seed| panic_of(seed).inspect(|_| println!("{wrong:?} is noticed by seed {seed}")));
@@ -154,4 +184,14 @@ fn electing_last_leader_with_empty_disk_loses_acknowledged_records() {
 #[test]
 fn follower_rejecting_batch_spanning_log_start_never_catches_up() {
     some_seed_reports(InjectedBug::RefusesAnEarlierBatch, 16, "does not heal");
+}
+
+#[test]
+fn follower_fetching_before_storing_loses_acknowledged_records() {
+    some_seed_notices(InjectedBug::FetchesBeforeStoring, 0);
+}
+
+#[test]
+fn leader_committing_before_storing_loses_acknowledged_records() {
+    some_seed_notices(InjectedBug::CommitsBeforeStoring, 0);
 }

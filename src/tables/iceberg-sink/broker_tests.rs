@@ -39,7 +39,7 @@ async fn with_a_table(clock: &Arc<ManualClock>, store: &FaultyStore) -> Arc<Brok
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: Arc::new(MemoryFs::new()),
-        sync_metadata: false,
+        is_durable: false,
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),

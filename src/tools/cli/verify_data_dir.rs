@@ -10,7 +10,7 @@ use strandline_log::dir::{CLEAN_SHUTDOWN, LOCK};
 use strandline_log::fs::{FileSystem, RealFs};
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::ownership::{LogDirSuffix, split_suffix};
-use strandline_log::{LogScrubber, ReadOnlyDataDir, ReadOnlyLog, StorageError};
+use strandline_log::{LogScrubber, ReadOnlyDataDir, ReadOnlyLog, StorageError, replay_journal};
 use strandline_metadata::topic_name::METADATA_TOPIC;
 
 use super::Failure;
@@ -72,7 +72,14 @@ pub(super) fn run_all(roots: &[PathBuf], options: SalvageOptions) -> Result<(), 
 
     let mut result = Ok(());
     for root in roots {
-        match run(ReadOnlyDataDir::open(RealFs::shared(), root)?, options) {
+        let dir = ReadOnlyDataDir::open(RealFs::shared(), root)?;
+        if options.drop_damaged {
+            // Journal entries refer to positions in the segments, which change when damage is dropped.
+            let fs = RealFs::shared();
+            replay_journal(fs.as_ref(), root, fs.lock(&root.join(LOCK))?.as_ref())?;
+        }
+
+        match run(dir, options) {
             Err(Failure::Reported) => result = Err(Failure::Reported),
             other => other?,
         }
@@ -88,6 +95,7 @@ pub(super) fn run(dir: ReadOnlyDataDir, options: SalvageOptions) -> Result<(), F
     let mut out = Output::stdout();
 
     let OpenedLogs { logs, mut problems } = open_logs(&dir)?;
+    problems.extend(dir.journal_damage()?);
     problems.extend(unfinished_repairs(dir.fs(), root)?);
     problems.extend(metadata_problem(&dir)?);
     for entry in dir.fs().list(root)? {

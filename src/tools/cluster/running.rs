@@ -635,7 +635,7 @@ fn broker_options(
         transport: settings.transport.clone(),
         metrics: if settings.has_metrics { Metrics::counting() } else { Metrics::default() },
         file_system: data_dir.clone(),
-        sync_metadata: settings.durable,
+        is_durable: settings.durable,
         cluster_id: settings.cluster_id.clone(),
         controller_listener,
         voters,

@@ -173,7 +173,7 @@ impl AssembledLogDir {
             }
             note_commits(&reader, &mut as_of).map_err(fail)?;
 
-            log.close_unsynced(now)?;
+            log.close_unsynced()?;
             let end = log.log_end_offset();
             self.cleaned_offsets.entry(id.clone()).and_modify(|to| *to = end.min(*to));
             self.end_offsets.insert(id, end);

@@ -45,7 +45,7 @@ impl AssembledLogDir {
             let mut log = open_log(fs, &self.root, id, is_clean, now)?;
             let start = self.start_offsets.get(id).copied().unwrap_or(0);
             let oldest = log.segment_infos(now)?.into_iter().find(|segment| segment.end > start);
-            log.close_unsynced(now)?;
+            log.close_unsynced()?;
             if oldest.is_some_and(|oldest| now.saturating_sub(oldest.max_timestamp) > limit) {
                 expired.insert(&id.topic, limit);
             }

@@ -571,7 +571,7 @@ impl SnapshotWriter<'_> {
             // All records were deleted. Start the log at the source's offset, so that their offsets are not reused.
             log.truncate_fully_and_start_at(range.start, self.now)?;
         }
-        log.close_unsynced(self.now)?;
+        log.close_unsynced()?;
 
         if log.log_end_offset() < range.end {
             // Compaction removed the last records, so create an empty segment whose name preserves the log end offset.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use strandline_common::ids::{TopicPartition, Uuid};
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::{FileSystem, read_file};
+use strandline_log::journal::format::{self as journal, JournalTarget};
 use strandline_log::leader_epoch::LeaderEpochs;
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::{AppendOrigin, FileCache, Log, LogConfig, LogOptions};
@@ -78,7 +79,7 @@ fn written(compression: Compression) -> BTreeMap<String, Vec<u8>> {
     append(&mut log, batch(compression, BatchProducerFields::NONE, false, 2), 1, AppendOrigin::Client);
     log.roll(NOW).unwrap();
     append(&mut log, batch(compression, producer(1, 5), false, 2), 2, AppendOrigin::Client);
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     let names = fs.list(Path::new(DIR)).unwrap().into_iter().map(|entry| entry.name);
     names.map(|name| (name.clone(), read_file(&fs, &Path::new(DIR).join(name), 1 << 20).unwrap().unwrap())).collect()
 }
@@ -113,6 +114,25 @@ pub(super) fn partitions() -> BTreeMap<String, Vec<u8>> {
     seeds.map(|(name, bytes)| (name.to_owned(), bytes)).into()
 }
 
+/// The file ID that the fuzz target expects.
+const JOURNAL_FILE_ID: u64 = u64::from_be_bytes(*b"journal!");
+
+/// Returns a journal file with two rounds of two entries each.
+fn journal_file() -> Vec<u8> {
+    let mut file = Vec::new();
+    let mut round = Vec::new();
+    for position in [0, 5] {
+        journal::begin_round(&mut round);
+        for dir_name in ["flights-0", "__consumer_offsets-49"] {
+            let target = JournalTarget { dir_name, key: 7, base_offset: 1234, position };
+            journal::put_entry(&mut round, &target, 5).copy_from_slice(b"batch");
+        }
+        journal::finish_round(&mut round, JOURNAL_FILE_ID);
+        file.extend_from_slice(&round);
+    }
+    file
+}
+
 pub(super) fn files() -> BTreeMap<String, Vec<u8>> {
     let log = written(Compression::NONE);
     let offsets = [("flights", 0, 1234), ("flights", 1, 0), ("__consumer_offsets", 49, i64::MAX)];
@@ -126,6 +146,7 @@ pub(super) fn files() -> BTreeMap<String, Vec<u8>> {
         ("checkpoint", b'c', checkpoint::encode(&offsets).into_bytes()),
         ("checkpoint-empty", b'c', b"0\n0\n".to_vec()),
         ("epochs", b'e', epochs.encode().into_bytes()),
+        ("journal", b'j', journal_file()),
         ("partition-metadata", b'p', partition_metadata::encode(Uuid([3; 16])).into_bytes()),
         ("meta-properties", b'm', meta.encode().into_bytes()),
         (
@@ -143,6 +164,10 @@ pub(super) fn is_file(bytes: &[u8]) -> Result<(), String> {
     let read = match bytes[0] {
         b'c' => checkpoint::decode(&bytes[1..]).map(drop),
         b'e' => LeaderEpochs::decode(&bytes[1..]).map(drop),
+        b'j' => {
+            let contents = journal::decode(&bytes[1..].to_vec().into(), JOURNAL_FILE_ID);
+            return if contents.entries.is_empty() { Err("no entries".to_owned()) } else { Ok(()) };
+        }
         b'p' => partition_metadata::decode(&bytes[1..]).map(drop),
         b'm' => MetaProperties::decode(&bytes[1..]).map(drop),
         b't' => transaction_index::decode(&bytes[1..]).map(drop),

@@ -261,7 +261,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         };
 
         for (partition, mut log) in self.logs {
-            log.close_unsynced(self.now)?;
+            log.close_unsynced()?;
             if let Some((last_producer_id, _)) = log.producers().describe().last() {
                 report.next_producer_id = report.next_producer_id.max(last_producer_id.saturating_add(1));
             }

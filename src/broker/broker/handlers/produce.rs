@@ -6,8 +6,7 @@
 //!
 //! Rules
 //!   acks 0    no response; an error closes the connection, because there is no other way to report it
-//!   acks 1    the response is sent when the leader has appended the batch. If the data directory is in an object
-//!             store, it waits like acks all
+//!   acks 1    the response is sent when the leader has stored the batch: `replica/durability.rs`
 //!   acks all  requires min.insync.replicas before the append (otherwise NOT_ENOUGH_REPLICAS). The response is sent
 //!             when the high watermark has passed the batch: NOT_ENOUGH_REPLICAS_AFTER_APPEND if fewer are in sync by
 //!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests on the connection are handled during the wait
@@ -158,11 +157,10 @@ async fn append_request(
             partition_responses.push(response);
             let Some((partition, replication)) = awaited else { continue };
 
-            // If the data directory is in an object store, acks=1 waits like acks=all.
             let required_acks = match request.acks {
                 _ if is_mirrored => RequiredAcks::All,
                 0 => continue,
-                1 if !partition.is_in_bucket() => RequiredAcks::Leader,
+                1 => RequiredAcks::Leader,
                 _ => RequiredAcks::All,
             };
             uncommitted.push(UncommittedBatch {

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use strandline_common::disk_health::DiskHealth;
 use strandline_config::listener::{self, ListenerRole};
 use strandline_config::{ConfigValues, broker as key};
 use strandline_controller::VoterContact;
@@ -30,9 +31,9 @@ use strandline_replica::CorruptReplica;
 use strandline_security::listener::{ListenerSecurity, ServerCertificates};
 use strandline_security::nodes::{self, CertificateHostnameMonitor};
 
+use crate::Broker;
 use crate::partitions::LocalPartitions;
 use crate::timers::BrokerTimers;
-use crate::{Broker, disk};
 use catch_up::CatchUpState;
 pub(crate) use controllers::collect_controller_health;
 use disk_usage::TopicUsage;
@@ -126,7 +127,7 @@ impl HealthMonitor {
         let leadership = metadata.controller.leader().borrow().clone();
         let controller = if leadership.is_us { Some(node.id) } else { leadership.leader.map(|leader| leader.id) };
 
-        let is_disk_hung = *node.is_disk_hung.borrow() || disk::has_hung_write(node, replicas);
+        let is_disk_hung = *node.is_disk_hung.borrow() || node.disk_health() == DiskHealth::Hung;
         // In the report, -1 stands for an unknown value.
         let space = if is_disk_hung { None } else { disk_space.last_measured() };
 
@@ -182,7 +183,7 @@ impl HealthMonitor {
             record_losses: replicas.record_losses(),
             repairing_replicas: replicas.repairing(),
             is_disk_hung,
-            slow_write_ms: if node.bucket.is_none() { replicas.slow_write_time().map(millis) } else { None },
+            slow_write_ms: if node.bucket.is_none() { node.disk.slow_operation_time().map(millis) } else { None },
             slow_followers: replicas.slow_followers(),
             has_stepped_aside: replicas.stepped_aside() == Some(node.id),
             clock_skew_ms: if is_skew_confirmed { node.clock_skew_ms() } else { 0 },

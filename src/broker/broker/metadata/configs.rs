@@ -17,7 +17,7 @@ use strandline_replica::{ReplicationThrottleRates, ThrottledReplicaRoles};
 use strandline_security::listener::ListenerSecurity;
 
 use crate::metadata::{ClusterMetadata, MetadataChangeResult, for_client};
-use crate::remote_store;
+use crate::{LocalNode, remote_store};
 
 impl ClusterMetadata {
     /// Returns a topic's current configs.
@@ -294,8 +294,8 @@ pub(crate) fn throttle_rates(values: &ConfigValues) -> ReplicationThrottleRates 
     }
 }
 
-/// Builds a log's settings from its topic and broker configs.
-pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogConfig {
+/// Builds a log's settings from its topic's configs and those of `node`.
+pub(crate) fn log_config(values: &ConfigValues, node: &LocalNode) -> LogConfig {
     let bytes = |value: i64| u64::try_from(value).ok();
     let policy = values.get(topic::CLEANUP_POLICY);
 
@@ -321,6 +321,7 @@ pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogCon
         timestamp_before_max_ms: values.get(topic::MESSAGE_TIMESTAMP_BEFORE_MAX_MS),
         timestamp_after_max_ms: values.get(topic::MESSAGE_TIMESTAMP_AFTER_MAX_MS),
         compression: compression(values),
+        write_caching: values.get(topic::WRITE_CACHING) || !node.is_durable,
         flush_messages: values.get(topic::FLUSH_MESSAGES),
         flush_ms: values.get(topic::FLUSH_MS),
         file_delete_delay_ms: values.get(topic::FILE_DELETE_DELAY_MS),
@@ -328,7 +329,7 @@ pub(crate) fn log_config(values: &ConfigValues, broker: &ConfigValues) -> LogCon
         mirror_of: strandline_config::mirror::mirrored_cluster(values),
         is_mirror_stopping: strandline_config::mirror::is_stopping(values),
         validates_schemas: strandline_config::schema_validation::is_enabled(values),
-        producer_id_expiration_ms: broker.get(broker::PRODUCER_ID_EXPIRATION_MS),
+        producer_id_expiration_ms: node.values().get(broker::PRODUCER_ID_EXPIRATION_MS),
     }
 }
 

@@ -6,8 +6,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use strandline_common::clock::SharedClock;
+use strandline_common::disk_health::STALL;
 use strandline_metrics::requests::{RequestDurations, RequestMetrics};
-use strandline_metrics::{BrokerCounters, Metrics, STALL};
+use strandline_metrics::{BrokerCounters, Metrics};
 use strandline_protocol::ApiKey;
 use strandline_protocol::fields::{FieldValueMut, VisitMessageFields};
 

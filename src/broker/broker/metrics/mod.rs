@@ -27,6 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use strandline_common::disk_health::DiskHealth;
 use strandline_config::broker as key;
 use strandline_metrics::BrokerCounters;
 use strandline_metrics::requests::RequestCounts;
@@ -36,7 +37,7 @@ use strandline_metrics::traffic::{TopicCounterKind, TopicTrafficCounters};
 use strandline_protocol::messages::describe_cluster::NodeHealth;
 use strandline_protocol::{ApiKey, ErrorCode};
 
-use super::{Broker, LocalNode, disk};
+use super::{Broker, LocalNode};
 use lag::GroupLagCalculator;
 pub(crate) use lag::GroupLags;
 pub(crate) use meter::RequestMetricsRecorder;
@@ -104,16 +105,15 @@ impl Broker {
     /// Waits until the disk stalls, and returns the metrics that do not depend on it. A scrape races this against
     /// [`Broker::metrics`], which reads logs and takes locks that are held during writes.
     pub async fn metrics_once_disk_stalls(&self) -> MetricSamples {
-        let replicas = &self.partitions.replicas;
         let clock = &self.node.socket_clock;
         let stalled = async {
             clock.sleep(DISK_WAIT_TIMEOUT).await;
-            while replicas.longest_pending_write() < DISK_WAIT_TIMEOUT {
+            while self.node.disk.longest_wait() < DISK_WAIT_TIMEOUT {
                 clock.sleep(DISK_WAIT_TIMEOUT / 4).await;
             }
         };
 
-        // Only appends and probes are timed, and the scrape may be waiting for some other disk operation.
+        // Only writes and syncs are timed, and the scrape may be waiting for some other disk operation.
         let probing = async {
             clock.sleep(DISK_WAIT_TIMEOUT).await;
             if let Some(probe) = &self.disk_probe {
@@ -122,7 +122,7 @@ impl Broker {
             std::future::pending::<()>().await;
         };
 
-        if !disk::has_hung_write(&self.node, replicas) {
+        if self.node.disk_health() != DiskHealth::Hung {
             tokio::select! {
                 biased;
                 () = stalled => {}
@@ -150,6 +150,7 @@ fn add_node(node: &LocalNode, health: &NodeHealth, samples: &mut MetricSamples) 
     if let Some(counters) = node.metrics.counters() {
         add_requests(counters, node.socket_clock.monotonic(), samples);
         add_counters(counters, samples);
+        samples.add(Metric::SyncStalls, &[], node.disk.stalled_sync_count());
         samples.add(Metric::RequestPanics, &[], node.shutdown.supervisor().request_panics());
     }
 
@@ -211,7 +212,6 @@ fn add_counters(counters: &BrokerCounters, samples: &mut MetricSamples) {
     samples.add(Metric::IsrShrinks, &[], counters.isr_shrinks.get());
     samples.add(Metric::IsrExpands, &[], counters.isr_expands.get());
     samples.add(Metric::AppendStalls, &[], counters.append_stalls.get());
-    samples.add(Metric::SyncStalls, &[], counters.sync_stalls.get());
     samples.add(Metric::RequestStalls, &[], counters.request_stalls.get());
     samples.add(Metric::CleanerRead, &[], counters.cleaner_read.get());
     samples.add(Metric::CleanerWritten, &[], counters.cleaner_written.get());

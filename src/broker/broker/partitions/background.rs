@@ -28,11 +28,6 @@ pub(crate) fn start(partitions: &Arc<LocalPartitions>) {
     );
     spawn_periodic(
         partitions,
-        |values| values.get(key::LOG_FLUSH_SCHEDULER_INTERVAL_MS),
-        LocalPartitions::flush_due_logs,
-    );
-    spawn_periodic(
-        partitions,
         |values| values.get(key::LOG_FLUSH_OFFSET_CHECKPOINT_INTERVAL_MS),
         LocalPartitions::checkpoint,
     );
@@ -175,19 +170,9 @@ impl LocalPartitions {
         }
     }
 
-    /// Syncs the logs whose `flush.ms` has passed.
-    fn flush_due_logs(&self) {
-        let now = self.node.clock.now();
-        for partition in self.replicas.all_open() {
-            if let Err(error) = partition.with_log(|log| log.flush_if_due(now)) {
-                tracing::warn!(partition = %partition.id(), %error, "could not sync a log");
-            }
-        }
-    }
-
     /// Syncs the logs and writes the checkpoint from which crash recovery starts.
     fn checkpoint(&self) {
-        self.replicas.advance_recovery_points(self.node.clock.now(), || self.node.shutdown.has_begun());
+        self.replicas.advance_recovery_points(|| self.node.shutdown.has_begun());
         if let Err(error) = self.replicas.checkpoint() {
             tracing::warn!(%error, "could not write a checkpoint");
         }

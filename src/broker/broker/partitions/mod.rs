@@ -194,7 +194,7 @@ impl LocalPartitions {
             assignment_epoch: partition.assignment_epochs.get(&self.node.id).copied(),
             min_in_sync_replicas: plan::leader_min_in_sync(&values, partition),
             throttled: ThrottledReplicaLists::from_config(&values).at(self.node.id, index),
-            config: log_config(&values, &self.node.values()),
+            config: log_config(&values, &self.node),
         })
     }
 

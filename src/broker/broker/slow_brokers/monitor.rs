@@ -3,8 +3,8 @@
 //! A leader whose followers all lag is not slow: a bulk load that saturates a healthy network looks the same.
 
 use std::sync::Arc;
-use std::time::Duration;
 
+use strandline_common::disk_health::DiskHealth;
 use strandline_config::broker as key;
 use strandline_protocol::Str;
 use strandline_replica::SLOWNESS_CHECK_INTERVAL;
@@ -13,8 +13,6 @@ use super::Slowness;
 use crate::lifecycle::BrokerLifecycle;
 use crate::partitions::LocalPartitions;
 
-/// A broker is slow once a write has been pending for this long.
-const SLOW_WRITE: Duration = Duration::from_secs(2);
 /// The number of consecutive checks that must find a write pending. After a pause of the whole process, any write looks
 /// slow at the first check.
 const SLOW_WRITE_CHECKS: u32 = 4;
@@ -36,20 +34,21 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
         }
 
         // A write counts as stuck only after several consecutive checks have seen one pending.
-        let pending_for = replicas.longest_pending_write();
-        stalled_checks = if pending_for >= SLOWNESS_CHECK_INTERVAL { stalled_checks.saturating_add(1) } else { 0 };
+        let is_waiting = node.disk.longest_wait() >= SLOWNESS_CHECK_INTERVAL;
+        stalled_checks = if is_waiting { stalled_checks.saturating_add(1) } else { 0 };
 
-        let has_stuck_write = pending_for >= SLOW_WRITE && stalled_checks >= SLOW_WRITE_CHECKS;
+        let health = node.disk_health();
+        let has_stuck_write = health >= DiskHealth::Stuck && stalled_checks >= SLOW_WRITE_CHECKS;
         let cause = if has_stuck_write {
             Some(Str::from_static("a disk write has been pending for 2 s"))
-        } else if replicas.slow_write_time().is_some() {
+        } else if health == DiskHealth::Slow {
             Some(Str::from_static("its disk writes are repeatedly slow"))
         } else {
             None
         };
 
         let is_slow = cause.is_some();
-        let slowness = Slowness { cause, has_stuck_write, is_disk_busy: replicas.is_disk_busy() };
+        let slowness = Slowness { cause, has_stuck_write, is_disk_busy: health >= DiskHealth::Busy };
         let was_slow = std::mem::replace(&mut *node.slowness.lock(), slowness).cause.is_some();
         if is_slow && !was_slow {
             lifecycle.trigger_heartbeat();

@@ -89,7 +89,7 @@ pub fn collect_log_state(
     let has_pending_upload = segments.iter().any(|segment| segment.is_closed && Some(segment.end) > stored_end);
     if !has_pending_upload && let Some(job) = partition.with_log(|log| log.flush_closed_job()) {
         let result = job.run();
-        partition.with_log(|log| log.complete_flush(result, now))?;
+        partition.with_log(|log| log.complete_flush(result))?;
     }
 
     let last_stable = partition.last_stable_offset();

@@ -209,7 +209,7 @@ async fn open(
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: SimulatedWindowsFs::as_on_windows(Arc::new(fs.clone())),
-        sync_metadata: false,
+        is_durable: false,
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),

@@ -29,6 +29,7 @@ use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::{CommittedLeaderId, ServerState};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use strandline_common::disk_health::HUNG_AFTER;
 use strandline_common::ids::NodeId;
 use strandline_common::random;
 
@@ -36,7 +37,6 @@ pub(super) use self::candidacy::CandidateStateMachine;
 use self::candidacy::{
     CandidacyEffect, CandidacyEvent, CandidateVoteRequest, ElectionOutcome, LastLogTermAndIndex, VoterState,
 };
-use super::leadership::DISK_STALL_TIMEOUT;
 use super::types::{LogId, QuorumNode, Vote};
 use super::{ControllerCore, vote};
 
@@ -182,7 +182,7 @@ impl ControllerCore {
                 if !is_campaigning && !matches!(effect, CandidacyEffect::RequestPreVote(_)) {
                     // Unlike pre-votes, the remaining phases wait for disks, so they need a longer deadline.
                     is_campaigning = true;
-                    deadline = self.clock.sleep(2 * DISK_STALL_TIMEOUT);
+                    deadline = self.clock.sleep(2 * HUNG_AFTER);
                 }
                 events.push(self.execute_effect(effect, &voters));
             }

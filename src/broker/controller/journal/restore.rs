@@ -140,7 +140,7 @@ impl MetadataLog {
 
         let id = SnapshotId { offset: end_offset, epoch };
         let bytes = snapshot::encode(id, &image.records(), last_log_id, &membership, now)?;
-        self.log.flush(now)?;
+        self.log.flush()?;
         snapshot::write(self.fs.as_ref(), self.log.dir(), id, &bytes)?;
         self.snapshot =
             Some(LatestSnapshot { id, last_log_id, membership: membership.clone(), unwritten_content: None });

@@ -213,7 +213,7 @@ async fn a_metadata_log_without_quorum_entries_is_taken_over() {
             let batch = batches::records_batch(&topic(name), NOW).unwrap();
             log.append(batch, 5, AppendOrigin::Coordinator, NOW).unwrap();
         }
-        log.close(NOW).unwrap();
+        log.close().unwrap();
     }
     let controller = open(&fs, &clock, NEVER).await;
     assert!(has_topic(&controller, "old") && has_topic(&controller, "older"));

@@ -63,7 +63,7 @@ impl Log {
             self.roll(now)?;
         }
         // The copy is fsynced, so first make the producer state and leader epochs that describe it durable too.
-        self.flush(now)?;
+        self.flush()?;
 
         let path = with_suffix(&segment.path(), ".cleaned");
         let cleaned = self.copy_from(segment, kept.position.into(), &path).map_err(|source| {

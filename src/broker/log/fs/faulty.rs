@@ -324,6 +324,10 @@ impl File for FaultyFile {
         self.inner.prefetch(bytes)
     }
 
+    fn evict_from(&self, position: u64) {
+        self.inner.evict_from(position);
+    }
+
     fn len(&self) -> io::Result<u64> {
         self.inner.len()
     }

@@ -3,6 +3,7 @@
 //! Only segment files are memory-mapped. Mapping any other file copies it, because a broker might truncate the file
 //! while it is in use. For example, Apache Kafka shrinks its indexes when it closes them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -10,16 +11,28 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::patched::{FilePatch, FilePatches, PatchedFile, patched_len};
 use super::{DirEntry, File, FileLock, FileStat, FileSystem, MappedFile, OpenMode, RemoteFs, SharedFs, VolumeSpace};
 
 /// A read-only view of a file system.
-#[derive(Debug, Clone)]
-pub struct ReadOnlyFs(SharedFs);
+#[derive(Debug)]
+pub struct ReadOnlyFs {
+    inner: SharedFs,
+    /// The bytes to show in place of the files' own.
+    patches: BTreeMap<PathBuf, Arc<[FilePatch]>>,
+}
 
 impl ReadOnlyFs {
     /// Wraps `fs` for reading only.
     pub fn over(fs: SharedFs) -> SharedFs {
-        Arc::new(ReadOnlyFs(fs))
+        ReadOnlyFs::patched(fs, FilePatches::new())
+    }
+
+    /// Like [`ReadOnlyFs::over`], but shows the files as they would be after writing `patches`.
+    pub(crate) fn patched(fs: SharedFs, mut patches: FilePatches) -> SharedFs {
+        patches.retain(|_, patches| !patches.is_empty());
+        let patches = patches.into_iter().map(|(path, patches)| (path, patches.into())).collect();
+        Arc::new(ReadOnlyFs { inner: fs, patches })
     }
 }
 
@@ -35,15 +48,20 @@ impl FileSystem for ReadOnlyFs {
         }
         let name = path.as_os_str().as_encoded_bytes();
         let is_mapped = name.ends_with(b".log") || name.ends_with(b".log.swap");
-        Ok(Arc::new(ReadOnlyFile { file: self.0.open(path, mode)?, path: path.to_owned(), is_mapped }))
+        let file = Arc::new(ReadOnlyFile { file: self.inner.open(path, mode)?, path: path.to_owned(), is_mapped });
+        Ok(match self.patches.get(path) {
+            Some(patches) => Arc::new(PatchedFile { file, patches: patches.clone() }),
+            None => file,
+        })
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
-        self.0.list(dir)
+        self.inner.list(dir)
     }
 
     fn stat(&self, path: &Path) -> io::Result<Option<FileStat>> {
-        self.0.stat(path)
+        let patches = self.patches.get(path).map_or(&[][..], |patches| patches);
+        Ok(self.inner.stat(path)?.map(|stat| FileStat { len: patched_len(stat.len, patches), ..stat }))
     }
 
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -75,7 +93,7 @@ impl FileSystem for ReadOnlyFs {
     }
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
-        self.0.volume(dir)
+        self.inner.volume(dir)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -83,11 +101,11 @@ impl FileSystem for ReadOnlyFs {
     }
 
     fn lock_holder(&self, path: &Path) -> io::Result<Option<String>> {
-        self.0.lock_holder(path)
+        self.inner.lock_holder(path)
     }
 
     fn remote(&self) -> Option<&dyn RemoteFs> {
-        self.0.remote()
+        self.inner.remote()
     }
 }
 

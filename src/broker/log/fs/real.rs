@@ -275,6 +275,16 @@ impl File for RealFile {
         super::page_loading::load(&self.file, bytes)
     }
 
+    #[cfg(all(target_os = "linux", not(feature = "portable")))]
+    fn evict_from(&self, position: u64) {
+        /// The kernel keeps a page that starts before the range, and this is the size of its largest pages.
+        const MAX_PAGE_BYTES: u64 = 2 << 20;
+
+        // This fails only for files that have no page cache.
+        let _ =
+            rustix::fs::fadvise(&self.file, position - position % MAX_PAGE_BYTES, None, rustix::fs::Advice::DontNeed);
+    }
+
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

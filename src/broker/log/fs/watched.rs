@@ -1,4 +1,4 @@
-//! A file system wrapper that reports disk failures to a callback.
+//! A file system wrapper that reports disk failures to a callback, and times writes and syncs for the disk monitor.
 //!
 //! Callers handle the errors for their own files, but a failed disk affects the whole broker, whether the error occurs
 //! in a partition's log, the metadata log or a checkpoint. This module detects disk failures in one place. Errors that
@@ -12,8 +12,10 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use strandline_common::disk_health::DiskMonitor;
 use strandline_common::os;
 
 use super::{
@@ -29,25 +31,33 @@ pub struct ErrorReportingFs {
     inner: SharedFs,
     on_failure: Arc<IoFailureCallback>,
     disk_space: Option<Arc<DiskSpace>>,
+    monitor: Option<Arc<DiskMonitor>>,
 }
 
 impl ErrorReportingFs {
     /// Calls `on_failure` for each error from `inner` that indicates a disk failure.
     pub fn wrap(inner: SharedFs, on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static) -> SharedFs {
-        Arc::new(ErrorReportingFs { inner, on_failure: Arc::new(on_failure), disk_space: None })
+        Arc::new(ErrorReportingFs { inner, on_failure: Arc::new(on_failure), disk_space: None, monitor: None })
     }
 
-    /// Like [`ErrorReportingFs::wrap`], but also enforces the reserve of `disk_space`.
+    /// Like [`ErrorReportingFs::wrap`], but also enforces the reserve of `disk_space`, and reports to `monitor`.
     pub fn with_disk_space(
         inner: SharedFs,
         disk_space: Arc<DiskSpace>,
+        monitor: Arc<DiskMonitor>,
         on_failure: impl Fn(&Path, &io::Error) + Send + Sync + 'static,
     ) -> SharedFs {
-        Arc::new(ErrorReportingFs { inner, on_failure: Arc::new(on_failure), disk_space: Some(disk_space) })
+        Arc::new(ErrorReportingFs {
+            inner,
+            on_failure: Arc::new(on_failure),
+            disk_space: Some(disk_space),
+            monitor: Some(monitor),
+        })
     }
 
     /// Runs an operation that may need space for a directory entry.
     fn grow<T>(&self, path: &Path, work: impl FnMut() -> io::Result<T>) -> io::Result<T> {
+        let _timer = self.monitor.as_deref().map(|monitor| monitor.time_write(0));
         grow(self.disk_space.as_deref(), ReserveUse::Allowed, &*self.on_failure, path, work)
     }
 
@@ -93,10 +103,20 @@ fn grow<T>(
 
 impl FileSystem for ErrorReportingFs {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        let inner = self.grow(path, || self.inner.open(path, mode))?;
-        let on_failure = self.on_failure.clone();
-        let disk_space = self.disk_space.clone();
-        Ok(Arc::new(ErrorReportingFile { inner, path: path.into(), on_failure, disk_space, is_bulk: is_bulk(path) }))
+        // A read that waits behind a large replay says nothing about writes, so it is not timed.
+        let inner = match mode {
+            OpenMode::Read => self.watch(path, self.inner.open(path, mode))?,
+            OpenMode::Create | OpenMode::Fresh => self.grow(path, || self.inner.open(path, mode))?,
+        };
+        Ok(Arc::new(ErrorReportingFile {
+            inner,
+            path: path.into(),
+            on_failure: self.on_failure.clone(),
+            disk_space: self.disk_space.clone(),
+            monitor: self.monitor.clone(),
+            unsynced_bytes: AtomicU64::new(0),
+            is_bulk: is_bulk(path),
+        }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -152,6 +172,7 @@ impl FileSystem for ErrorReportingFs {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        let _timer = self.monitor.as_deref().map(|monitor| monitor.time_sync(0));
         self.watch(dir, self.inner.sync_dir(dir))
     }
 
@@ -184,6 +205,9 @@ struct ErrorReportingFile {
     path: Arc<Path>,
     on_failure: Arc<IoFailureCallback>,
     disk_space: Option<Arc<DiskSpace>>,
+    monitor: Option<Arc<DiskMonitor>>,
+    /// The bytes written through this handle since its last sync.
+    unsynced_bytes: AtomicU64,
     is_bulk: bool,
 }
 
@@ -202,6 +226,10 @@ impl fmt::Debug for ErrorReportingFile {
 
 impl File for ErrorReportingFile {
     fn write_at(&self, position: u64, parts: &mut [IoSlice<'_>]) -> io::Result<()> {
+        let len = parts.iter().map(|part| part.len() as u64).sum();
+        self.unsynced_bytes.fetch_add(len, Ordering::Relaxed);
+        let _timer = self.monitor.as_deref().map(|monitor| monitor.time_write(len));
+
         let disk_space = self.disk_space.as_deref();
         let on_failure = &*self.on_failure;
         if !self.is_bulk {
@@ -213,7 +241,7 @@ impl File for ErrorReportingFile {
 
         // Bulk files contain user records. They may use only half of the reserve, and never shrink the reserve file.
         if let Some(disk_space) = disk_space {
-            disk_space.account_for_write(parts.iter().map(|part| part.len() as u64).sum())?;
+            disk_space.account_for_write(len)?;
         }
         grow(disk_space, ReserveUse::Forbidden, on_failure, &self.path, || self.inner.write_at(position, parts))
     }
@@ -224,6 +252,10 @@ impl File for ErrorReportingFile {
 
     fn prefetch(&self, bytes: Range<u64>) -> io::Result<()> {
         self.inner.prefetch(bytes)
+    }
+
+    fn evict_from(&self, position: u64) {
+        self.inner.evict_from(position);
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -239,6 +271,8 @@ impl File for ErrorReportingFile {
     }
 
     fn sync(&self) -> io::Result<()> {
+        let bytes = self.unsynced_bytes.swap(0, Ordering::Relaxed);
+        let _timer = self.monitor.as_deref().map(|monitor| monitor.time_sync(bytes));
         self.watch(self.inner.sync())
     }
 

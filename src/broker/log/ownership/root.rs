@@ -11,6 +11,8 @@ use crate::dir::{CLEAN_SHUTDOWN, LOCK};
 use crate::disk_space::RESERVE_FILE;
 use crate::error::StorageError;
 use crate::fs::{DirEntry, FileSystem};
+use crate::journal::format::parse_file_name;
+use crate::journal::replay::DAMAGED_SUFFIX;
 use crate::meta_properties::{self, MetaProperties};
 
 const METADATA_LOG: &str = "__cluster_metadata-0";
@@ -92,8 +94,9 @@ pub fn is_data_dir_entry(root: &Path, parent: &Path, entry: &DirEntry) -> bool {
         parse_partition(name).is_some() || split_suffix(name).is_some()
     } else {
         let is_cache_file = name.strip_prefix("object-store-cache.").is_some_and(is_number);
-        !entry.is_link
-            && (name == LOCK || reserved_prefix(name).is_some() || is_cache_file || is_pending_deletion(name))
+        let is_journal = parse_file_name(name.strip_suffix(DAMAGED_SUFFIX).unwrap_or(name)).is_some();
+        let is_reserved = name == LOCK || reserved_prefix(name).is_some();
+        !entry.is_link && (is_reserved || is_cache_file || is_journal || is_pending_deletion(name))
     }
 }
 

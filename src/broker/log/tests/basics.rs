@@ -31,7 +31,7 @@ fn records_are_readable_across_segments_and_after_reopening() {
     }
     assert!(log.segment_count() > 5);
     assert_eq!(all(&log), expected);
-    log.close(NOW).unwrap();
+    log.close().unwrap();
 
     let (log, report) = Log::open(LogOptions { was_clean: true, ..options.clone() }).unwrap();
     assert_eq!((report, log.log_end_offset()), (RecoveryReport::default(), 600));
@@ -179,7 +179,7 @@ fn duplicate_batch_returns_its_original_offset_after_restart() {
         assert_eq!((info.first_offset, info.is_duplicate, log.log_end_offset()), (2, true, 4));
         let gap = log.append_as_leader(from(5), 0, NOW);
         assert!(matches!(gap, Err(AppendError::OutOfOrderSequence { expected: 4, .. })));
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         log = Log::open(LogOptions { was_clean: true, ..options(&fs, "/flights-0", small()) }).unwrap().0;
     }
     let (mut log, _) = open(&fs, small());

@@ -28,7 +28,7 @@ fn append_transaction(log: &mut Log, number: i64) {
 
 fn checkpoint(log: &mut Log) {
     if let Some(job) = log.checkpoint_job().unwrap() {
-        log.complete_flush(job.run(), NOW).unwrap();
+        log.complete_flush(job.run()).unwrap();
     }
 }
 
@@ -114,7 +114,7 @@ fn recovery_after_a_clean_restart_and_crash_scans_nothing() {
     let fs = MemoryFs::new();
     let (mut log, _) = recover(fs.clone(), 0);
     (0..12).for_each(|number| append_transaction(&mut log, number));
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     log.checkpoint_closed().unwrap();
 
     let (recovered, report) = recover(fs, log.recovery_point());

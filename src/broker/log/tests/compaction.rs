@@ -123,7 +123,7 @@ fn log_compacted_to_empty_keeps_its_end_offset() {
     let mut keyless = BatchBuilder::new(BatchOptions::default());
     keyless.append(NOW, None, Some(b"no key"), std::iter::empty());
     log.append_as_follower(keyless.build().unwrap(), NOW).unwrap();
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     // Let the log roll, but make the append to the new segment fail.
     let big = keyed(&[("big", &"v".repeat(4000))], Compression::NONE);
     for operations in 0..20 {
@@ -218,7 +218,7 @@ fn power_loss_during_compaction_loses_no_keys() {
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, config());
     fill(&mut log, 200);
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     let (before, _) = latest(&log);
     let begin = fs.operations();
     compact_and_delete(&mut log, NOW);
@@ -282,7 +282,7 @@ fn a_closed_log_is_not_compacted() {
     let compaction = log.compaction(NOW, 400).unwrap().unwrap();
     let mut rewrite = compaction.read(MAX_MAP_BYTES, &|| false).unwrap();
     let cleaned = rewrite.next(&|| false).unwrap().unwrap();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     assert!(log.install(cleaned).unwrap().is_none());
     assert!(log.compaction(NOW, 400).unwrap().is_none());
     assert!(!fs.list(std::path::Path::new("/flights-0")).unwrap().iter().any(|entry| entry.name.ends_with(".cleaned")));

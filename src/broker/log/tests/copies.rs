@@ -115,7 +115,7 @@ fn truncating_a_copy_never_modifies_the_original() {
             log.append_as_leader(batch_at(NOW + 70, &["plain"]), 0, NOW).unwrap();
             log.roll(NOW).unwrap();
         }
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         let files = || -> BTreeMap<_, _> {
             let read = |name: &str| read_file(fs.as_ref(), &Path::new("/origin").join(name), 1 << 20).unwrap();
             fs.list(Path::new("/origin"))
@@ -129,7 +129,7 @@ fn truncating_a_copy_never_modifies_the_original() {
         let reopen = || Log::open(LogOptions { was_clean: true, ..options(&fs, "/copy", config.clone()) }).unwrap().0;
         let mut copy = reopen();
         copy.truncate_to(offset, NOW).unwrap();
-        copy.close(NOW).unwrap();
+        copy.close().unwrap();
 
         let mut copy = reopen();
         let first = copy.log_end_offset();
@@ -143,7 +143,7 @@ fn truncating_a_copy_never_modifies_the_original() {
         copy.append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
         let marker = EndTxnMarker { committed: false, coordinator_epoch: 0 }.build(NOW, producer.id, producer.epoch);
         copy.append(marker.unwrap(), 0, AppendOrigin::Coordinator, NOW).unwrap();
-        copy.close(NOW).unwrap();
+        copy.close().unwrap();
         assert_eq!(files(), before, "truncated to {offset}");
         if is_empty {
             let newest = reopen().reader().max_timestamp_offset().unwrap().map(|found| (found.timestamp, found.offset));

@@ -40,13 +40,13 @@ impl CrashFixture {
     }
 
     fn flush(&mut self) {
-        self.log.flush(NOW).unwrap();
+        self.log.flush().unwrap();
         self.safe.push((self.fs.operations(), self.log.recovery_point()));
     }
 
     fn flush_closed(&mut self) {
         if let Some(job) = self.log.flush_closed_job() {
-            self.log.complete_flush(job.run(), NOW).unwrap();
+            self.log.complete_flush(job.run()).unwrap();
         }
         self.safe.push((self.fs.operations(), self.log.recovery_point()));
     }
@@ -142,7 +142,7 @@ fn records_truncated_during_a_sync_do_not_count_as_synced() {
     for n in 100..170 {
         fixture.append(n);
     }
-    fixture.log.complete_flush(ran, NOW).unwrap();
+    fixture.log.complete_flush(ran).unwrap();
     assert!(fixture.log.recovery_point() <= 20);
 }
 
@@ -179,7 +179,7 @@ fn a_cleanly_closed_log_needs_no_scan_after_a_later_crash() {
     for n in 0..70 {
         fixture.append(n);
     }
-    fixture.log.close(NOW).unwrap();
+    fixture.log.close().unwrap();
     for seed in 0..50 {
         let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
         let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
@@ -200,7 +200,7 @@ fn expired_segments_stay_deleted_after_clean_close_and_crash() {
     // Keep the removed segments, so that their files are not unlinked yet.
     let _removed = log.enforce_retention(NOW + 10_000, log.log_end_offset()).unwrap();
     assert_eq!(all(&log), []);
-    log.close(NOW + 10_000).unwrap();
+    log.close().unwrap();
     for seed in 0..50 {
         let image: SharedFs = Arc::new(fs.crash(fs.operations(), &mut choices(seed)));
         let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", config.clone()) };
@@ -228,7 +228,7 @@ fn segments_removed_before_a_kill_stay_removed_after_clean_close() {
         let (mut log, _) = open(&shared, small());
         let left = all(&log);
         emptied += usize::from(left.is_empty());
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
@@ -266,7 +266,7 @@ fn records_truncated_before_a_kill_stay_gone_after_clean_close() {
         cut_before += usize::from(failed && report.truncated_at.is_none());
         assert_eq!(log.log_end_offset(), base);
         let left = all(&log);
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let log = Log::open(LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
@@ -288,7 +288,7 @@ fn epochs_and_producers_of_a_closed_log_survive_a_later_crash() {
             let fs: SharedFs = Arc::new(fixture.fs.clone());
             fixture.log = open(&fs, small()).0;
         }
-        fixture.log.close(NOW).unwrap();
+        fixture.log.close().unwrap();
         let content = |log: &Log| {
             let producer = log.producers().get(7).map(|entry| entry.last_sequence());
             (log.leader_epochs().entries().to_vec(), producer)
@@ -318,7 +318,7 @@ fn aborted_transactions_of_a_closed_log_survive_a_later_crash() {
             let fs: SharedFs = Arc::new(fixture.fs.clone());
             fixture.log = open(&fs, small()).0;
         }
-        fixture.log.close(NOW).unwrap();
+        fixture.log.close().unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let options = LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) };
@@ -380,7 +380,7 @@ fn torn_tail_does_not_reappear_after_clean_close_and_crash() {
             partial_write_bytes: written,
         }));
         assert!(fixture.log.append_as_leader(batch(&["a", "b"]), 0, NOW).is_err());
-        fixture.log.close(NOW).unwrap();
+        fixture.log.close().unwrap();
         for seed in 0..50 {
             let image: SharedFs = Arc::new(fixture.fs.crash(fixture.fs.operations(), &mut choices(seed)));
             let log = Log::open(LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) }).unwrap().0;
@@ -430,7 +430,7 @@ fn log_on_a_failed_disk_rejects_writes_but_serves_reads() {
         assert!(matches!(fixture.log.append_as_leader(batch(&["lost"]), 0, NOW), Err(AppendError::Storage(_))));
         assert_eq!(all(&fixture.log), fixture.expected);
     }
-    assert!(fixture.log.has_failed() && fixture.log.flush(NOW).is_err() && fixture.log.close(NOW).is_err());
+    assert!(fixture.log.has_failed() && fixture.log.flush().is_err() && fixture.log.close().is_err());
     fixture.fs.fail_at(None);
     let shared: SharedFs = Arc::new(fixture.fs.clone());
     let (log, _) = open(&shared, small());
@@ -450,12 +450,12 @@ fn failed_sync_blocks_writes_and_keeps_the_recovery_point() {
         is_permanent: false,
         partial_write_bytes: 0,
     }));
-    let error = fixture.log.flush(NOW).unwrap_err();
+    let error = fixture.log.flush().unwrap_err();
     assert!(error.to_string().contains("may be lost"), "{error}");
     assert_eq!((fixture.log.recovery_point(), fixture.log.has_failed()), (2, true));
-    assert!(fixture.log.append_as_leader(batch(&["no"]), 0, NOW).is_err() && fixture.log.close(NOW).is_err());
+    assert!(fixture.log.append_as_leader(batch(&["no"]), 0, NOW).is_err() && fixture.log.close().is_err());
     // A second fsync would succeed, but the flush must still fail.
-    assert!(fixture.log.flush(NOW).is_err());
+    assert!(fixture.log.flush().is_err());
     assert_eq!(fixture.log.recovery_point(), 2);
     assert_eq!(all(&fixture.log), fixture.expected);
 }
@@ -492,7 +492,7 @@ fn run(fixture: &mut CrashFixture) {
             fixture.expected.push((info.first_offset, value));
         }
         if n % 13 == 7 {
-            let _ = fixture.log.flush(NOW);
+            let _ = fixture.log.flush();
         }
     }
 }
@@ -503,7 +503,7 @@ fn a_damaged_or_missing_index_is_rebuilt() {
     for n in 0..80 {
         fixture.append(n);
     }
-    fixture.log.close(NOW).unwrap();
+    fixture.log.close().unwrap();
     let shared: SharedFs = Arc::new(fixture.fs.clone());
     let dir = std::path::Path::new("/flights-0");
     for (index, entry) in shared.list(dir).unwrap().into_iter().enumerate() {

@@ -83,7 +83,7 @@ fn filled(has_gaps: bool) -> (SharedFs, Log) {
         }
     }
 
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     log.save_manifest().unwrap();
     (fs, log)
 }
@@ -151,7 +151,7 @@ proptest! {
         let expected_offsets = offsets_by_time(&log.reader());
         let end = log.log_end_offset();
         if clean {
-            log.close(NOW).unwrap();
+            log.close().unwrap();
         }
         drop(log);
 
@@ -177,7 +177,7 @@ proptest! {
         // The damaged log still accepts appends, and the damage is still known after it is closed.
         log.append_as_leader(batch(&["later"]), 9, NOW).unwrap();
         let expected = readable(&log.reader());
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         log.save_manifest().unwrap();
         drop(log);
         let dir = ReadOnlyDataDir::open(fs.clone(), Path::new("/data")).unwrap().strict();
@@ -203,7 +203,7 @@ proptest! {
         let (fs, mut log) = filled(has_gaps);
         let expected = state(&log);
         if clean {
-            log.close(NOW).unwrap();
+            log.close().unwrap();
         }
         drop(log);
 
@@ -344,7 +344,7 @@ fn aborted_records_stay_hidden_when_marker_and_index_are_lost() {
     let mut expected = readable(&log.reader());
     expected.retain(|(offset, _)| *offset != base_offset && *offset < lost_from);
     let close = |mut log: Log| {
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         log.save_manifest().unwrap();
     };
     close(log);
@@ -392,7 +392,7 @@ proptest! {
         let (fs, mut log) = filled(false);
         let expected = readable(&log.reader());
         let end = log.log_end_offset();
-        log.close(NOW).unwrap();
+        log.close().unwrap();
         let path = Path::new(DIR).join(format!("{base:020}.log"));
         prop_assume!(base != end && fs.stat(&path).unwrap().is_none());
 

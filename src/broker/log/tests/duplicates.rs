@@ -41,7 +41,7 @@ impl ProducerFixture {
 
     fn restart(&mut self, was_clean: bool) {
         if was_clean {
-            self.log.close(NOW).unwrap();
+            self.log.close().unwrap();
         }
         let log_start_offset = self.log.log_start_offset();
         self.log = Log::open(LogOptions { was_clean, log_start_offset, ..options(&self.fs, "/flights-0", small()) })
@@ -105,7 +105,7 @@ fn missing_producer_history_is_rebuilt_from_the_log() {
         if rolls {
             fixture.log.roll(NOW).unwrap();
         }
-        fixture.log.close(NOW).unwrap();
+        fixture.log.close().unwrap();
         let path = producer_history::path(Path::new("/flights-0"), 20);
         fixture.fs.remove_file(&path).unwrap();
         if let Some(bytes) = damage {

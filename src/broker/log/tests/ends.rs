@@ -74,7 +74,7 @@ fn delete_records_hides_records_before_removing_segments() {
     assert!(log.segment_count() < segments && log.log_start_offset() == 121);
     let first = log.leader_epochs().entries()[0];
     assert!(first.epoch == 0 && (1..100).contains(&first.start_offset), "it begins with the first segment: {first:?}");
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     let (log, _) = Log::open(LogOptions { log_start_offset: 121, ..options(&fs, "/flights-0", small()) }).unwrap();
     assert_eq!((log.log_start_offset(), log.log_end_offset()), (121, 200));
 }
@@ -84,7 +84,7 @@ fn epochs_of_deleted_records_remain_until_segments_are_removed() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = filled(&fs, 100, small());
     assert!(log.delete_records(150));
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     drop(log);
     // The log start offset was not checkpointed.
     let (log, _) = open(&fs, small());
@@ -100,10 +100,10 @@ fn time_index_survives_a_crash_when_rolled_after_a_flush() {
     let (mut log, _) = open(&fs, LogConfig { segment_bytes: 100, ..small() });
     memory.sync_dir(Path::new("/")).unwrap();
     log.append_as_leader(batch(&["a"]), 0, NOW).unwrap();
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     log.append_as_leader(batch(&["b"]), 0, NOW).unwrap();
     assert_eq!(log.segment_count(), 2);
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     let image: SharedFs = Arc::new(memory.crash(memory.operations(), &mut |_| 0));
     let (mut log, _) = Log::open(LogOptions { was_clean: true, ..options(&image, "/flights-0", small()) }).unwrap();
     // Without time index entries, retention would use the file's modification time, which is not set in this test.
@@ -119,7 +119,7 @@ fn time_index_survives_a_crash_when_rolled_at_the_recovery_point() {
     memory.sync_dir(Path::new("/")).unwrap();
     log.append_as_leader(batch(&["a"]), 0, NOW).unwrap();
     log.append_as_leader(batch(&["b"]), 0, NOW).unwrap();
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     // Truncation rebuilds the segment's indexes, which are written out when the log rolls.
     log.truncate_to(1, NOW).unwrap();
     log.append_as_leader(batch(&["a batch that needs a segment of its own"]), 0, NOW).unwrap();

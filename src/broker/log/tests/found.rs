@@ -16,7 +16,7 @@ fn producer_snapshot_that_refers_to_later_offsets_is_ignored() {
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
     log.append_as_leader(batch(&["ebb", "flow"]), 0, NOW).unwrap();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     drop(log);
 
     let mut states = ProducerStates::new();
@@ -35,10 +35,10 @@ fn closed_log_rejects_writes_and_reopens_unchanged() {
     let shared: SharedFs = Arc::new(MemoryFs::new());
     let (mut log, _) = open(&shared, small());
     log.append_as_leader(batch(&["ebb", "flow"]), 0, NOW).unwrap();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     let late = log.append_as_leader(batch(&["late"]), 0, NOW).unwrap_err();
     assert!(late.to_string().contains("is closed"), "{late}");
-    assert!(log.truncate_to(1, NOW).is_err() && log.close(NOW).is_err());
+    assert!(log.truncate_to(1, NOW).is_err() && log.close().is_err());
     assert_eq!(all(&log).len(), 2);
     drop(log);
     let (log, report) = Log::open(LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
@@ -71,7 +71,7 @@ fn batch_past_the_log_end_does_not_change_producer_state() {
     let opening = LogOptions { recovery_point: 1, ..options(&shared, "/flights-0", small()) };
     let (mut log, _) = Log::open(opening).unwrap();
     assert_eq!(log.log_end_offset(), 2);
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     drop(log);
     let (_, report) = Log::open(LogOptions { was_clean: true, ..options(&shared, "/flights-0", small()) }).unwrap();
     assert!(report.notes.is_empty(), "{report:?}");
@@ -113,7 +113,7 @@ fn records_appended_after_a_partial_index_entry_are_found() {
     let fs = MemoryFs::new();
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     drop(log);
     for name in ["00000000000000000000.log", "00000000000000000000.index", "00000000000000000000.timeindex"] {
         edit(&fs, name, |bytes| bytes.extend(name.ends_with("index").then_some(7)));
@@ -134,7 +134,7 @@ fn read_fails_on_a_batch_whose_offset_goes_backwards() {
     }
     log.roll(NOW).unwrap();
     log.append_as_leader(batch(&["spring"]), 0, NOW).unwrap();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     drop(log);
     // Give the second batch a lower base offset than the first.
     edit(&fs, "00000000000000000000.log", |bytes| {
@@ -156,7 +156,7 @@ fn corruption_note_is_truncated_to_a_readable_length() {
     let shared: SharedFs = Arc::new(fs.clone());
     let (mut log, _) = open(&shared, small());
     log.append_as_leader(batch(&["ebb"]), 0, NOW).unwrap();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     drop(log);
     edit(&fs, "leader-epoch-checkpoint", |bytes| *bytes = [b"0\n1\n", &[0; 4000][..]].concat());
     let (_, report) = open(&shared, small());
@@ -172,7 +172,7 @@ fn an_empty_leader_epoch_file_is_accepted() {
     let (mut log, _) = open(&shared, small());
     log.append_as_leader(batch(&["ebb"]), 0, NOW).unwrap();
     log.roll(NOW).unwrap();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     drop(log);
     edit(&fs, "leader-epoch-checkpoint", |bytes| *bytes = b"0\n0\n".to_vec());
     // The old segment does not need to be read, so its damage must not cause an error.

@@ -135,7 +135,7 @@ impl Model {
             }
             Step::Roll => self.log.roll(NOW).unwrap(),
             Step::Flush => {
-                self.log.flush(NOW).unwrap();
+                self.log.flush().unwrap();
                 self.safe = self.log.recovery_point();
             }
             Step::PeriodicSync { cut } => {
@@ -145,7 +145,7 @@ impl Model {
                         self.apply(Step::Truncate { part });
                         self.apply(Step::Append { records: 3, size: 300 });
                     }
-                    self.log.complete_flush(ran, NOW).unwrap();
+                    self.log.complete_flush(ran).unwrap();
                     // After a truncation, the recovery point may be lower.
                     assert!(cut.is_some() || self.log.recovery_point() >= self.safe);
                     self.safe = self.log.recovery_point();
@@ -173,7 +173,7 @@ impl Model {
             }
             Step::Checkpoint => self.checkpointed = self.start,
             Step::Close => {
-                self.log.close(NOW).unwrap();
+                self.log.close().unwrap();
                 self.safe = self.log.recovery_point();
                 self.checkpointed = self.start;
                 self.reopen(true);

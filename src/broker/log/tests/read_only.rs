@@ -104,7 +104,7 @@ fn a_read_only_log_after_a_crash_equals_the_recovered_log() {
     shared.sync_dir(Path::new("")).unwrap();
     let (mut log, _) = open(&shared, small());
     fill(&mut log, 30);
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     fill_more(&mut log);
     assert!(log.segment_count() > 3);
     let mut compared = 0;
@@ -133,7 +133,7 @@ fn read_only_log_matches_recovery_after_a_compaction_crash() {
     let config = LogConfig { compact: true, delete: false, min_cleanable_dirty_ratio: 0.01, ..small() };
     let (mut log, _) = open(&shared, config.clone());
     fill_keyed(&mut log);
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     let begin = fs.operations();
     let (removed, _) = log.compact(NOW, 1 << 20).unwrap().unwrap();
     removed.iter().for_each(|removed| removed.delete().unwrap());
@@ -172,7 +172,7 @@ fn read_only_open_trusts_a_clean_dir_and_rejects_a_locked_one() {
     let held = ReadOnlyDataDir::open(Arc::new(fs.clone()), Path::new(ROOT)).unwrap_err();
     assert!(held.to_string().contains("in use by the broker of process 4711"), "{held}");
     let starts = [(flights(), log.log_start_offset())].into_iter().collect();
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     dir.write_checkpoint(crate::checkpoint::LOG_START, &starts).unwrap();
     dir.mark_clean(1).unwrap();
     drop((log, dir));
@@ -195,7 +195,7 @@ fn a_truncated_copy_is_read_up_to_its_last_complete_batch() {
     let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new(ROOT), "1").unwrap();
     let mut log = dir.create_log(flights(), strandline_common::ids::Uuid::random(), small(), NOW).unwrap();
     fill_more(&mut log);
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     let whole = read(&log.reader());
     dir.mark_clean(1).unwrap();
     drop((log, dir));

@@ -167,7 +167,7 @@ impl Model {
     }
 
     fn restart(&mut self, saved: SavedFile) {
-        self.log.close(NOW).unwrap();
+        self.log.close().unwrap();
         let current = read_file(&self.fs, &saved_path(), usize::MAX).unwrap();
         self.first_saved_file = self.first_saved_file.take().or(current.clone());
 
@@ -254,7 +254,7 @@ fn a_leader_knows_its_bounds_without_reading_even_after_a_restart() {
     assert_eq!(skippable(&log.reader(), 10..11, may_rebuild), [(4096, 8192)]);
     assert_eq!(skippable(&log.reader(), 21..30, may_rebuild), [(0, 8192)]);
 
-    log.close(NOW).unwrap();
+    log.close().unwrap();
     let dir = ReadOnlyDataDir::open(fs.clone(), Path::new("/")).unwrap();
     assert_eq!(skippable(&dir.open_topic("flights").unwrap()[&0].reader, 10..11, may_rebuild), [(4096, 8192)]);
     drop(dir);
@@ -275,7 +275,7 @@ fn a_follower_reads_its_records_only_for_the_first_search() {
 fn saved_bounds_do_not_survive_a_truncation_that_leaves_identical_headers() {
     let fs: SharedFs = Arc::new(MemoryFs::new());
     let mut log = three_blocks(&fs, false);
-    log.close(NOW).unwrap();
+    log.close().unwrap();
 
     let config = || LogConfig { segment_bytes: 1 << 20, ..config() };
     let (mut log, _) = open(&fs, config());

@@ -188,7 +188,7 @@ fn power_loss_during_compaction_exposes_no_aborted_records() {
     for _ in 0..3 {
         fill(&mut log, &mut epochs, 60);
         log.roll(now).unwrap();
-        log.flush(now).unwrap();
+        log.flush().unwrap();
         log.expire_producers(now);
         let before = read_committed(&log).values;
         let begin = fs.operations();

@@ -15,7 +15,7 @@ fn oversized(fs: &MemoryFs) -> Log {
     for number in 0..50 {
         log.append_as_leader(batch(&[&format!("{number:02}")]), 0, NOW).unwrap();
     }
-    log.flush(NOW).unwrap();
+    log.flush().unwrap();
     log
 }
 

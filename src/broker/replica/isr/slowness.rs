@@ -113,7 +113,7 @@ impl LeaderState {
 mod tests {
     use proptest::prelude::*;
 
-    use super::super::{FollowerFetch, LeaderAndIsr};
+    use super::super::{FollowerFetch, LeaderAndIsr, LogEnds};
     use super::*;
 
     const ANY: IsrEligibilityFn<'static> = &|_, _| true;
@@ -125,10 +125,11 @@ mod tests {
         let replicas: Vec<NodeId> = (0..=delays.len() as NodeId).collect();
         let metadata =
             LeaderAndIsr { leader_epoch: 0, partition_epoch: 0, isr: replicas.clone(), replicas, min_in_sync_replicas };
-        let (mut leadership, _) = LeaderState::new(0, &metadata, 0, 0, Duration::from_secs(30), NOW, ANY);
+        let (mut leadership, _) =
+            LeaderState::new(0, &metadata, 0, LogEnds::stored(0), Duration::from_secs(30), NOW, ANY);
 
         for check in 1..100 {
-            let _ = leadership.handle_append(check, NOW, ANY);
+            let _ = leadership.handle_append(LogEnds::stored(check), NOW, ANY);
             for (node, delay) in (1..).zip(delays) {
                 let fetch = FollowerFetch { node, broker_epoch: 1, offset: (check - delay).max(0), log_start: 0 };
                 let _ = leadership.handle_fetch(fetch, NOW, ANY);

@@ -23,7 +23,7 @@ fn led(isr: &[NodeId]) -> LeaderAndIsr {
 
 /// Returns the state of broker 1 after becoming leader at offset 100, with a known high watermark of 90.
 fn leading(isr: &[NodeId]) -> LeaderState {
-    LeaderState::new(1, &led(isr), 90, 100, LAG, at(0), ANY).0
+    LeaderState::new(1, &led(isr), 90, LogEnds::stored(100), LAG, at(0), ANY).0
 }
 
 fn fetch(leadership: &mut LeaderState, node: NodeId, offset: Offset, seconds: u64) -> IsrUpdateOutcome {
@@ -36,11 +36,27 @@ fn nodes(proposal: &Option<IsrProposal>) -> Vec<NodeId> {
 }
 
 #[test]
+fn the_high_watermark_waits_for_the_leader_to_store_what_its_followers_have() {
+    let ends = LogEnds { log_end: 100, committable_end: 95 };
+    let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2, 3]), 90, ends, LAG, at(0), ANY);
+    for node in [2, 3] {
+        let _ = leadership.handle_fetch(FollowerFetch { node, broker_epoch: 1, offset: 100, log_start: 0 }, at(0), ANY);
+    }
+    assert_eq!(leadership.high_watermark(), 95);
+
+    assert!(leadership.handle_append(LogEnds::stored(100), at(0), ANY).high_watermark_advanced);
+    assert_eq!(leadership.high_watermark(), 100);
+}
+
+#[test]
 fn sole_replica_commits_immediately() {
     let alone = LeaderAndIsr { replicas: vec![1], isr: vec![1], min_in_sync_replicas: 2, ..led(&[]) };
-    let (mut leadership, effects) = LeaderState::new(1, &alone, 0, 100, LAG, at(0), ANY);
+    let (mut leadership, effects) = LeaderState::new(1, &alone, 0, LogEnds::stored(100), LAG, at(0), ANY);
     assert!(effects.high_watermark_advanced && leadership.high_watermark() == 100);
-    assert!(leadership.handle_append(101, at(0), ANY).high_watermark_advanced && leadership.high_watermark() == 101);
+    assert!(
+        leadership.handle_append(LogEnds::stored(101), at(0), ANY).high_watermark_advanced
+            && leadership.high_watermark() == 101
+    );
     // The minimum is capped at the number of replicas.
     assert_eq!(leadership.effective_min_isr(), 1);
 }
@@ -52,7 +68,7 @@ fn high_watermark_is_the_lowest_log_end_in_the_isr() {
     assert!(!fetch(&mut leadership, 2, 100, 1).high_watermark_advanced);
     assert!(fetch(&mut leadership, 3, 95, 1).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 95);
-    assert!(!leadership.handle_append(110, at(0), ANY).high_watermark_advanced);
+    assert!(!leadership.handle_append(LogEnds::stored(110), at(0), ANY).high_watermark_advanced);
     assert!(fetch(&mut leadership, 3, 110, 2).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 100);
 }
@@ -69,8 +85,11 @@ fn high_watermark_never_decreases() {
 #[test]
 fn high_watermark_does_not_advance_below_min_isr() {
     let few = LeaderAndIsr { min_in_sync_replicas: 2, ..led(&[1]) };
-    let (mut leadership, effects) = LeaderState::new(1, &few, 90, 100, LAG, at(0), ANY);
-    assert!(!effects.high_watermark_advanced && !leadership.handle_append(120, at(0), ANY).high_watermark_advanced);
+    let (mut leadership, effects) = LeaderState::new(1, &few, 90, LogEnds::stored(100), LAG, at(0), ANY);
+    assert!(
+        !effects.high_watermark_advanced
+            && !leadership.handle_append(LogEnds::stored(120), at(0), ANY).high_watermark_advanced
+    );
     assert_eq!(leadership.high_watermark(), 90);
     let enough = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..few };
     let _ = leadership.apply_metadata(&enough, at(1), ANY);
@@ -82,7 +101,7 @@ fn only_a_lagging_follower_is_removed_from_the_isr() {
     let mut leadership = leading(&[1, 2, 3]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     let _ = fetch(&mut leadership, 3, 100, 1);
-    let _ = leadership.handle_append(101, at(0), ANY);
+    let _ = leadership.handle_append(LogEnds::stored(101), at(0), ANY);
     let _ = fetch(&mut leadership, 2, 101, 2);
     assert_eq!(leadership.maybe_shrink_isr(at(31), LAG, ANY).proposal, None);
     let proposal = leadership.maybe_shrink_isr(at(33), LAG, ANY).proposal.unwrap();
@@ -103,7 +122,7 @@ fn follower_reaching_previous_log_end_counts_as_caught_up() {
     for second in 1..100 {
         // The follower is always one append behind.
         let _ = fetch(&mut leadership, 2, 99 + second as Offset, second);
-        let _ = leadership.handle_append(100 + second as Offset, at(second), ANY);
+        let _ = leadership.handle_append(LogEnds::stored(100 + second as Offset), at(second), ANY);
         assert_eq!(leadership.maybe_shrink_isr(at(second), LAG, ANY).proposal, None);
     }
 }
@@ -117,9 +136,9 @@ fn a_follower_at_the_log_end_stays_in_sync_without_fetches() {
     assert_eq!(leadership.maybe_shrink_isr(at(1_000), LAG, ANY).proposal, None);
     // After this append the followers lag. The high watermark does not wait for follower 3, which is outside the ISR
     // and has stopped fetching, even though it was at the log end.
-    let _ = leadership.handle_append(101, at(1_000), ANY);
+    let _ = leadership.handle_append(LogEnds::stored(101), at(1_000), ANY);
     assert!(fetch(&mut leadership, 2, 101, 1_000).high_watermark_advanced);
-    let _ = leadership.handle_append(102, at(1_000), ANY);
+    let _ = leadership.handle_append(LogEnds::stored(102), at(1_000), ANY);
     assert_eq!(leadership.maybe_shrink_isr(at(1_030), LAG, ANY).proposal, None);
     assert_eq!(nodes(&leadership.maybe_shrink_isr(at(1_031), LAG, ANY).proposal), [1]);
 }
@@ -134,7 +153,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
     // One request at a time.
     assert_eq!(fetch(&mut leadership, 3, 100, 2).proposal, None);
     // The follower may already be in the ISR.
-    assert!(!leadership.handle_append(105, at(0), ANY).high_watermark_advanced);
+    assert!(!leadership.handle_append(LogEnds::stored(105), at(0), ANY).high_watermark_advanced);
     assert_eq!((leadership.isr_size(), leadership.maximal_isr_size()), (1, 2));
     let state = IsrState { leader_epoch: 5, partition_epoch: 11, isr: vec![1, 2] };
     let _ = leadership.handle_isr_response(Ok(&state), at(3), ANY);
@@ -149,7 +168,7 @@ fn a_follower_at_the_high_watermark_is_added_to_the_isr() {
 fn follower_must_reach_the_epoch_start_offset_to_join_the_isr() {
     // Any record from before this leader epoch may already be committed, so a follower that is missing some must not
     // become electable.
-    let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), 50, 100, LAG, at(0), ANY);
+    let (mut leadership, _) = LeaderState::new(1, &led(&[1, 2]), 50, LogEnds::stored(100), LAG, at(0), ANY);
     assert_eq!(fetch(&mut leadership, 3, 60, 1).proposal, None);
     assert_eq!(nodes(&fetch(&mut leadership, 3, 100, 1).proposal), [1, 2, 3]);
 }
@@ -160,7 +179,7 @@ fn a_fenced_broker_is_not_added_to_the_isr() {
     let fenced: IsrEligibilityFn<'_> = &|node, _| node != 2;
     let fetched = FollowerFetch { node: 2, broker_epoch: 7, offset: 100, log_start: 0 };
     assert_eq!(leadership.handle_fetch(fetched, at(1), fenced).unwrap().proposal, None);
-    assert!(leadership.handle_append(101, at(0), fenced).high_watermark_advanced);
+    assert!(leadership.handle_append(LogEnds::stored(101), at(0), fenced).high_watermark_advanced);
 }
 
 #[test]
@@ -183,7 +202,7 @@ fn an_isr_request_that_may_have_succeeded_waits_for_the_image() {
     let mut leadership = leading(&[1]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     let _ = leadership.handle_isr_response(Err(ErrorCode::INVALID_UPDATE_VERSION), at(2), ANY);
-    let _ = leadership.handle_append(105, at(0), ANY);
+    let _ = leadership.handle_append(LogEnds::stored(105), at(0), ANY);
     assert_eq!((leadership.high_watermark(), leadership.maximal_isr_size()), (100, 2));
     let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1], ..led(&[]) };
     // Replica 2 was not added to the ISR, but it is about to catch up, so the high watermark still waits for it.
@@ -197,14 +216,14 @@ fn a_replica_removed_from_the_isr_is_not_waited_for() {
     let mut leadership = leading(&[1, 2, 3]);
     let _ = fetch(&mut leadership, 2, 100, 1);
     let _ = fetch(&mut leadership, 3, 100, 1);
-    let _ = leadership.handle_append(105, at(0), ANY);
+    let _ = leadership.handle_append(LogEnds::stored(105), at(0), ANY);
     let _ = fetch(&mut leadership, 2, 105, 1);
     // Broker 3 died. Judging only by its lag, the high watermark would still wait for it.
     let image = LeaderAndIsr { partition_epoch: 11, isr: vec![1, 2], ..led(&[]) };
     assert!(leadership.apply_metadata(&image, at(2), ANY).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 105);
     // Broker 3 returns and resumes from its last fetch offset.
-    let _ = leadership.handle_append(200, at(10), ANY);
+    let _ = leadership.handle_append(LogEnds::stored(200), at(10), ANY);
     let _ = fetch(&mut leadership, 3, 100, 11);
     assert!(fetch(&mut leadership, 2, 200, 11).high_watermark_advanced);
     assert_eq!(leadership.high_watermark(), 200);
@@ -319,7 +338,7 @@ impl World {
         match event {
             Event::Append(count) => {
                 self.ends[1] += count;
-                let effects = self.leadership.handle_append(self.ends[1], self.now, ANY);
+                let effects = self.leadership.handle_append(LogEnds::stored(self.ends[1]), self.now, ANY);
                 self.take(effects);
             }
             Event::Fetch(node, behind) => {

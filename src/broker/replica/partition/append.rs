@@ -34,8 +34,7 @@ impl Partition {
     /// Appends a producer's batches atomically, and wakes the requests waiting for them.
     ///
     /// # Errors
-    /// [`PartitionAppendError`]. Nothing was appended, except that a storage error (a failed sync) may leave the
-    /// batches in the log.
+    /// [`PartitionAppendError`]. Nothing was appended, except that a storage error may leave the batches in the log.
     pub fn append(&self, records: Bytes, now: Timestamp) -> Result<AppendInfo, PartitionAppendError> {
         self.append_as_leader(records, NON_TRANSACTIONAL, now, RequiredAcks::Leader).map(|(appended, _)| appended)
     }
@@ -136,8 +135,7 @@ impl Partition {
 
         // Without followers there is no lag to measure, so skip reading the clock.
         let now = if leadership.is_sole_replica() { Duration::ZERO } else { self.shared_state.now() };
-        let committable_end = self.committable(inner.log.log_end_offset());
-        let effects = leadership.handle_append(committable_end, now, &self.isr_eligibility());
+        let effects = leadership.handle_append(self.log_ends(&inner.log), now, &self.isr_eligibility());
         let pending = pending_replication(leadership);
         self.publish_leader_state(inner);
         drop(guard);
@@ -168,7 +166,8 @@ impl Partition {
 
         let ReplicaRole::Leading(leadership) = &inner.role else { return Some(Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)) };
         if leadership.high_watermark() < append.offset {
-            return None;
+            let is_lost = inner.log.needs_reopening() && inner.log.committable_end() < append.offset;
+            return is_lost.then_some(Err(ErrorCode::KAFKA_STORAGE_ERROR));
         }
 
         // The append is committed, but the ISR may have shrunk below `min.insync.replicas` in the meantime.
@@ -184,21 +183,9 @@ impl Partition {
     /// Waits until [`Partition::replication_result`] has a result, and returns it.
     ///
     /// # Errors
-    /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, or NOT_LEADER_OR_FOLLOWER if another broker becomes the leader before the
-    /// result is known.
+    /// NOT_ENOUGH_REPLICAS_AFTER_APPEND, KAFKA_STORAGE_ERROR if the append cannot be stored, or NOT_LEADER_OR_FOLLOWER
+    /// if another broker becomes the leader before the result is known.
     pub async fn await_replication(&self, append: PendingProduceAck) -> Result<(), ErrorCode> {
-        if let Some(result) = self.replication_result(append) {
-            return result;
-        }
-
-        let waiter = PartitionWaiter::new();
-        loop {
-            // Register before checking, so that a wakeup between the two steps is not lost.
-            self.wait_for_replication(&waiter, append);
-            if let Some(result) = self.replication_result(append) {
-                return result;
-            }
-            waiter.woken().await;
-        }
+        self.commit_waiters.until(append.offset, || self.replication_result(append)).await
     }
 }

@@ -447,7 +447,7 @@ async fn a_truncation_lowers_the_recovery_point_checkpoint() {
     for offset in 1..10 {
         position = partition.append_fetched(&position, data(stamped(batch("a"), offset, 0)), NOW).unwrap();
     }
-    partition.with_log(|log| log.flush(NOW)).unwrap();
+    partition.with_log(|log| log.flush()).unwrap();
     assert_eq!(partition.log_end_offset(), 10);
     let broker = &trio.brokers[&2];
     broker.manager.checkpoint().unwrap();
@@ -475,7 +475,7 @@ async fn closed_segments_are_synced() {
         }
     }
     let manager = &trio.brokers[&2].manager;
-    manager.advance_recovery_points(NOW, || false);
+    manager.advance_recovery_points(|| false);
     assert_eq!(partition.with_log(|log| log.recovery_point()), 7);
 }
 

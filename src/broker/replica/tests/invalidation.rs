@@ -55,7 +55,7 @@ fn filled_disk() -> MemoryFs {
     let fs = MemoryFs::new();
     let manager = start(&fs);
     fill(&manager, leading());
-    manager.close(NOW).unwrap();
+    manager.close().unwrap();
     fs
 }
 
@@ -70,7 +70,7 @@ fn the_cleaner_opens_a_quiet_log_only_once_its_compaction_is_overdue() {
     let fs = MemoryFs::new();
     let manager = start(&fs);
     fill(&manager, spec.clone());
-    manager.close(NOW).unwrap();
+    manager.close().unwrap();
     drop(manager);
 
     let clock = ManualClock::new(NOW + 1000);
@@ -195,7 +195,7 @@ fn an_emptied_log_forgets_the_producers_of_its_last_snapshot() {
     let mut builder = BatchBuilder::new(BatchOptions { producer, ..BatchOptions::default() });
     builder.append(NOW, Some(b"k"), Some(b"v"), std::iter::empty());
     manager.open_blocking(leading()).unwrap().append(builder.build().unwrap(), NOW).unwrap();
-    manager.close(NOW).unwrap();
+    manager.close().unwrap();
     drop(manager);
 
     let manager = start(&fs);
@@ -281,9 +281,9 @@ fn the_manifest_survives_a_power_loss_after_a_checkpoint_or_a_clean_shutdown() {
         let manager = start(&fs);
         fill(&manager, leading());
         if is_shutdown {
-            manager.close(NOW).unwrap();
+            manager.close().unwrap();
         } else {
-            manager.advance_recovery_points(NOW, || false);
+            manager.advance_recovery_points(|| false);
         }
 
         let path = Path::new(LOG_DIR).join(manifest::FILE);

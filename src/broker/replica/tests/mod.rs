@@ -1,5 +1,6 @@
 //! Replication tests, using in-memory disks and direct function calls instead of sockets.
 
+mod durability;
 mod fetching;
 mod follow;
 mod invalidation;
@@ -241,7 +242,7 @@ impl Trio {
         let broker = self.brokers.remove(&node).unwrap();
         self.net.brokers.lock().remove(&node);
         broker.shutdown.finish().await;
-        broker.manager.close(NOW).unwrap();
+        broker.manager.close().unwrap();
         broker.fs
     }
 

@@ -108,7 +108,7 @@ impl World {
     pub(super) fn stop(&mut self, id: NodeId, is_clean: bool) {
         let Some(process) = self.node(id).process.take() else { return };
         if is_clean {
-            process.manager.close(self.clock.now()).unwrap();
+            process.manager.close().unwrap();
         }
         drop(process);
         self.commit(plan::fence_broker(&self.image, id));

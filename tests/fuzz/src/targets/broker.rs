@@ -80,7 +80,7 @@ async fn open(fs: &MemoryFs, clock: &Arc<ManualClock>) -> Arc<Broker> {
         transport: TcpTransport::shared(),
         metrics: Metrics::default(),
         file_system: Arc::new(fs.clone()),
-        sync_metadata: false,
+        is_durable: false,
         cluster_id: None,
         controller_listener: None,
         voters: Vec::new(),

@@ -1,13 +1,17 @@
-//! The small metadata files in a log directory. The first byte selects the kind of file, and the rest is its content.
+//! The journal and the small metadata files. The first byte selects the kind of file, and the rest is its content.
 //!
-//! A file that decodes must survive an encode-decode round trip. Producer snapshots are given a valid CRC, because
-//! otherwise nothing after the CRC check would be tested.
+//! A file that decodes must survive an encode-decode round trip. Producer snapshots and a journal's first round are
+//! given a valid CRC, because otherwise nothing after the CRC check would be tested.
 
+use strandline_log::journal::format::{self as journal, JournalTarget};
 use strandline_log::leader_epoch::LeaderEpochs;
 use strandline_log::meta_properties::MetaProperties;
 use strandline_log::{checkpoint, partition_metadata, producer_snapshot, transaction_index};
 
 use crate::{seal_snapshot, within};
+
+/// The ID in the name of the fuzzed journal file.
+const JOURNAL_FILE_ID: u64 = u64::from_be_bytes(*b"journal!");
 
 /// Checks one input.
 pub fn run(bytes: &[u8]) {
@@ -34,6 +38,15 @@ fn exercise(which: u8, file: &[u8]) {
             epochs.truncate_from_start(first.map_or(0, |entry| entry.start_offset) / 2 + 3);
             epochs.truncate_from_end(4);
         }
+        b'j' => {
+            check_journal(file.to_vec());
+
+            let mut round = Vec::new();
+            journal::begin_round(&mut round);
+            round.extend_from_slice(file.get(round.len()..).unwrap_or_default());
+            journal::finish_round(&mut round, JOURNAL_FILE_ID);
+            check_journal(round);
+        }
         b'p' => {
             let Ok(id) = partition_metadata::decode(file) else { return };
             assert_eq!(partition_metadata::decode(partition_metadata::encode(id).as_bytes()), Ok(id));
@@ -59,4 +72,19 @@ fn exercise(which: u8, file: &[u8]) {
             states.expire(1_700_000_000_000, 1000);
         }
     }
+}
+
+fn check_journal(file: Vec<u8>) {
+    let entries = journal::decode(&file.into(), JOURNAL_FILE_ID).entries;
+
+    let mut round = Vec::new();
+    journal::begin_round(&mut round);
+    for (JournalTarget { dir_name, key, base_offset, position }, bytes) in &entries {
+        assert_eq!(std::path::Path::new(dir_name).file_name(), Some(dir_name.as_ref()), "a path leaves its directory");
+        let target =
+            JournalTarget { dir_name: dir_name.as_str(), key: *key, base_offset: *base_offset, position: *position };
+        journal::put_entry(&mut round, &target, bytes.len()).copy_from_slice(bytes);
+    }
+    journal::finish_round(&mut round, JOURNAL_FILE_ID);
+    assert_eq!(journal::decode(&round.into(), JOURNAL_FILE_ID).entries, entries);
 }

@@ -53,7 +53,7 @@ pub fn run(bytes: &[u8]) {
         exercise_writes(&mut log);
         let start = log.log_start_offset();
         let end = log.log_end_offset();
-        if log.close(NOW).is_ok() {
+        if log.close().is_ok() {
             drop(log);
             let (log, report) = open(true, end, start).expect("what was closed can be opened");
             // A corrupt transaction index is not rebuilt, so it is reported on every open.

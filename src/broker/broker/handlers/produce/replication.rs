@@ -37,7 +37,9 @@ impl UncommittedBatch {
     /// Returns whether the batch cannot be acknowledged yet. A leader that may have been replaced acknowledges only
     /// committed records, whatever the producer requires.
     pub(super) fn must_wait(&self, metadata: &ClusterMetadata) -> bool {
-        self.required_acks == RequiredAcks::All || self.leadership(metadata) != LeadershipStatus::Held
+        self.required_acks == RequiredAcks::All
+            || self.partition.is_stored(self.replication) != Some(true)
+            || self.leadership(metadata) != LeadershipStatus::Held
     }
 
     fn leadership(&self, metadata: &ClusterMetadata) -> LeadershipStatus {
@@ -48,7 +50,6 @@ impl UncommittedBatch {
     /// Returns the result that this broker's leadership implies, or `None` if the batch must keep waiting.
     fn leadership_result(&self, metadata: &ClusterMetadata, connection: &Connection) -> Option<Result<(), ErrorCode>> {
         match self.leadership(metadata) {
-            LeadershipStatus::Held if self.required_acks == RequiredAcks::Leader => Some(Ok(())),
             LeadershipStatus::Held => None,
             LeadershipStatus::InDoubt
                 if !self.is_repeatable || stale_leader::delays_producer(&metadata.node, connection) =>
@@ -104,9 +105,16 @@ pub(super) async fn wait_for_replicas(
     let mut interruption = None;
 
     // Waiting sequentially adds no latency, because the response needs every result.
-    for batch in batches {
+    for (index, batch) in batches.iter().enumerate() {
         let result = loop {
             batch.partition.wait_for_replication(&waiter, batch.replication);
+            if batch.required_acks == RequiredAcks::Leader {
+                batch.partition.wait_for_storage(&waiter, batch.replication);
+            }
+
+            if !batch.must_wait(metadata) {
+                break Ok(());
+            }
             if let Some(result) = batch.partition.replication_result(batch.replication) {
                 break result;
             }
@@ -127,6 +135,10 @@ pub(super) async fn wait_for_replicas(
             next_check_at = deadline.min(now + LEASE_CHECK_INTERVAL);
             has_checked_lease = true;
             if wait_end == WaitEnd::Shutdown {
+                // Storing continues during a shutdown. An error would make the producer duplicate a stored batch.
+                for batch in &batches[index..] {
+                    batch.partition.await_storage(batch.replication).await;
+                }
                 interruption = Some(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             } else if now >= deadline {
                 interruption = Some(ErrorCode::REQUEST_TIMED_OUT);

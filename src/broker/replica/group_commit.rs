@@ -1,0 +1,231 @@
+//! Group commit: stores the new records of all partitions on a disk with as few syncs as possible.
+//!
+//! ```text
+//!              a few bytes    ┌─ round: one journal write for all queued partitions ─┐
+//!   request ──────────────────┤                                                      ├──▶ stored
+//!              otherwise      └─ job: a sync of one partition's segments ────────────┘
+//! ```
+//! One thread runs rounds without a timer: the next starts as soon as the previous has ended and a partition is queued.
+//! Jobs run in parallel on other threads, so that a large write does not delay the small ones. A partition has at most
+//! one pending request, and collects further appends in the meantime. An idle broker uses no thread.
+//!
+//! A round never waits long for a partition's lock, which may be held during disk I/O. A job waits instead.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use strandline_common::clock::SharedClock;
+use strandline_common::shutdown::Shutdown;
+use strandline_log::journal::{JournalPreparation, RoundEntry};
+use strandline_log::{StorageError, StoredRecords};
+use tokio::runtime::Handle;
+
+use super::{Partition, ReplicaManager};
+
+/// The maximum number of threads that run jobs. A file system commits concurrent syncs together.
+const MAX_JOB_THREADS: usize = 16;
+/// How long a round waits for a partition's lock.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
+/// How long the journal's next file is not prepared after a failure.
+const PREPARATION_BACKOFF: Duration = Duration::from_secs(60);
+
+/// The queues of one broker's rounds and jobs.
+pub(super) struct GroupCommit {
+    socket_clock: SharedClock,
+    queues: Mutex<Queues>,
+    /// Without it, work runs only when [`ReplicaManager::run_round`] or [`ReplicaManager::run_store_job`] is called.
+    threads: OnceLock<ThreadSource>,
+}
+
+#[derive(Default)]
+struct Queues {
+    next_round: Vec<Weak<Partition>>,
+    has_round_thread: bool,
+    jobs: VecDeque<StoreJob>,
+    job_thread_count: usize,
+    /// The monotonic time before which the journal's next file is not prepared.
+    prepare_after: Duration,
+}
+
+enum StoreJob {
+    SyncSegments(Weak<Partition>),
+    /// Completes a round for a partition that was locked.
+    CompleteRound(Weak<Partition>, StoredRecords),
+    PrepareJournal(JournalPreparation),
+}
+
+struct ThreadSource {
+    runtime: Handle,
+    shutdown: Shutdown,
+    manager: Weak<ReplicaManager>,
+}
+
+impl GroupCommit {
+    pub(super) fn new(socket_clock: SharedClock) -> GroupCommit {
+        GroupCommit { socket_clock, queues: Mutex::default(), threads: OnceLock::new() }
+    }
+
+    /// Queues a partition whose log has unstored records.
+    pub(super) fn request(&self, partition: Weak<Partition>, fits_journal: bool) {
+        if !fits_journal {
+            return self.push_job(StoreJob::SyncSegments(partition));
+        }
+
+        let mut queues = self.queues.lock();
+        queues.next_round.push(partition);
+        if self.threads.get().is_some() && !std::mem::replace(&mut queues.has_round_thread, true) {
+            drop(queues);
+            self.spawn(ReplicaManager::run_rounds);
+        }
+    }
+
+    fn push_job(&self, job: StoreJob) {
+        let mut queues = self.queues.lock();
+        queues.jobs.push_back(job);
+        if self.threads.get().is_some() && queues.job_thread_count < MAX_JOB_THREADS {
+            queues.job_thread_count += 1;
+            drop(queues);
+            self.spawn(ReplicaManager::run_store_jobs);
+        }
+    }
+
+    /// Runs `work` on a blocking thread. It continues during a shutdown, so that appended records are acknowledged.
+    fn spawn(&self, work: fn(&ReplicaManager)) {
+        let Some(ThreadSource { runtime, shutdown, manager }) = self.threads.get() else { return };
+        let manager = manager.clone();
+        let _runtime_guard = runtime.enter();
+        shutdown.spawn_blocking(Box::new(move || manager.upgrade().into_iter().for_each(|manager| work(&manager))));
+    }
+
+    /// Calls `action` after `delay`, unless the broker stops first.
+    pub(super) fn run_after(&self, delay: Duration, action: impl FnOnce() + Send + 'static) {
+        let Some(ThreadSource { runtime, shutdown, .. }) = self.threads.get() else { return };
+        let _runtime_guard = runtime.enter();
+        let timer = self.socket_clock.sleep(delay);
+        let signal = shutdown.clone();
+
+        shutdown.spawn(async move {
+            if signal.unless_begun(timer).await.is_some() {
+                action();
+            }
+        });
+    }
+
+    fn is_stopping(&self) -> bool {
+        self.threads.get().is_some_and(|threads| threads.shutdown.has_begun())
+    }
+}
+
+impl ReplicaManager {
+    /// Makes this broker store records in the background. Call it on the runtime, before opening any partition.
+    pub fn start_storing(self: &Arc<Self>, shutdown: Shutdown) {
+        self.register_upload_hook();
+        let threads = ThreadSource { runtime: Handle::current(), shutdown, manager: Arc::downgrade(self) };
+        self.shared_state.group_commit.threads.get_or_init(|| threads);
+    }
+
+    fn run_rounds(&self) {
+        loop {
+            self.run_round();
+
+            let mut queues = self.shared_state.group_commit.queues.lock();
+            if queues.next_round.is_empty() {
+                queues.has_round_thread = false;
+                return;
+            }
+        }
+    }
+
+    fn run_store_jobs(&self) {
+        loop {
+            self.run_store_job();
+
+            let mut queues = self.shared_state.group_commit.queues.lock();
+            if queues.jobs.is_empty() {
+                queues.job_thread_count -= 1;
+                return;
+            }
+        }
+    }
+
+    /// Stores the queued partitions' records with one journal write. Returns `false` if no partition was queued.
+    pub fn run_round(&self) -> bool {
+        let group_commit = &self.shared_state.group_commit;
+        let queued = std::mem::take(&mut group_commit.queues.lock().next_round);
+        if queued.is_empty() {
+            return false;
+        }
+
+        let mut round = self.dir.journal().begin_round();
+        let mut added = Vec::with_capacity(queued.len());
+        for partition in queued.iter().filter_map(Weak::upgrade) {
+            let entry = partition.inner.try_lock_for(LOCK_TIMEOUT).map(|inner| round.add(&inner.log));
+            match entry {
+                Some(RoundEntry::Added(records)) => added.push((partition, records)),
+                Some(RoundEntry::NextRound) => group_commit.queues.lock().next_round.push(partition.weak_self.clone()),
+                Some(RoundEntry::NeedsSync) | None => {
+                    group_commit.push_job(StoreJob::SyncSegments(partition.weak_self.clone()));
+                }
+            }
+        }
+
+        self.complete_round(round.commit(), added);
+        self.prepare_journal_if_due();
+        true
+    }
+
+    fn complete_round(&self, result: Result<(), StorageError>, added: Vec<(Arc<Partition>, StoredRecords)>) {
+        let group_commit = &self.shared_state.group_commit;
+        if let Err(error) = result {
+            tracing::error!(%error, "could not write the journal: syncing each log instead");
+            for (partition, _) in added {
+                group_commit.push_job(StoreJob::SyncSegments(partition.weak_self.clone()));
+            }
+            return;
+        }
+
+        for (partition, records) in added {
+            match partition.inner.try_lock_for(LOCK_TIMEOUT) {
+                Some(inner) => partition.complete_store(inner, Ok(records)),
+                None => group_commit.push_job(StoreJob::CompleteRound(partition.weak_self.clone(), records)),
+            }
+        }
+    }
+
+    fn prepare_journal_if_due(&self) {
+        let group_commit = &self.shared_state.group_commit;
+        let is_backing_off = group_commit.socket_clock.monotonic() < group_commit.queues.lock().prepare_after;
+        if !is_backing_off && let Some(preparation) = self.dir.journal().due_preparation() {
+            group_commit.push_job(StoreJob::PrepareJournal(preparation));
+        }
+    }
+
+    /// Runs the oldest queued job. Returns `false` if there is none.
+    pub fn run_store_job(&self) -> bool {
+        let group_commit = &self.shared_state.group_commit;
+        let Some(job) = group_commit.queues.lock().jobs.pop_front() else { return false };
+
+        match job {
+            StoreJob::SyncSegments(partition) => {
+                if let Some(partition) = partition.upgrade() {
+                    partition.sync_segments();
+                }
+            }
+            StoreJob::CompleteRound(partition, records) => {
+                if let Some(partition) = partition.upgrade() {
+                    partition.complete_store(partition.inner.lock(), Ok(records));
+                }
+            }
+            StoreJob::PrepareJournal(preparation) => {
+                if let Err(error) = self.dir.prepare_journal(preparation, &|| group_commit.is_stopping()) {
+                    tracing::warn!(%error, "could not prepare the journal: syncing each log instead, which is slower");
+                    group_commit.queues.lock().prepare_after =
+                        group_commit.socket_clock.monotonic() + PREPARATION_BACKOFF;
+                }
+            }
+        }
+        true
+    }
+}
