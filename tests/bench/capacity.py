@@ -151,13 +151,14 @@ def leader_ports(admin: AdminClient, topic: str, partition_count: int) -> list[i
     return ports
 
 
-def measure_brokers(generator: LoadGenerator, names: Sequence[str], system: str, *, replicated: bool) -> Results:
+def measure_brokers(
+    generator: LoadGenerator, workloads: dict[str, Workload], system: str, settings: dict[str, str], *, replicated: bool
+) -> Results:
     """Run the workloads on one cluster, each with its own topic."""
     results = {}
-    with running(system, replicated=replicated, overrides=SETTINGS) as cluster:
+    with running(system, replicated=replicated, overrides=SETTINGS | settings) as cluster:
         admin = AdminClient(at(cluster.bootstrap))
-        for number, name in enumerate(names):
-            workload = WORKLOADS[name]
+        for number, (name, workload) in enumerate(workloads.items()):
             topic = create(cluster.bootstrap, f"capacity-{number}", workload.partitions, replicas=len(cluster.pids))
             ports = leader_ports(admin, topic, workload.partitions)
             results[name] = generator.measure(workload, topic, ports, cluster.pids)
@@ -210,7 +211,8 @@ def main() -> None:
     options = parser.parse_args()
 
     peers = options.peers.split(",")
-    names = [name for name in WORKLOADS if re.search(options.only, name)]
+    workloads = {name: workload for name, workload in WORKLOADS.items() if re.search(options.only, name)}
+    names = list(workloads)
     if not set(options.tables) <= set(TITLES):
         parser.error(f"the tables are {', '.join(TITLES)}")
     if not set(peers) <= set(PEERS):
@@ -232,7 +234,7 @@ def main() -> None:
                 if peer == "minimal":
                     results[peer] = measure_minimal_server(generator, names)
                 else:
-                    results[peer] = measure_brokers(generator, names, peer, replicated=mark == "replicated")
+                    results[peer] = measure_brokers(generator, workloads, peer, {}, replicated=mark == "replicated")
             tables = [rate_table(TITLES[mark], names, results), cost_table(TITLES[mark], results)]
             publish(f"capacity-{mark}", *tables, write=options.write)
     if options.write:

@@ -4,7 +4,9 @@ import asyncio
 import gc
 import itertools
 import shutil
+import sys
 from collections.abc import Callable, Coroutine, Iterator
+from pathlib import Path
 from typing import Any, Literal, TypeAlias, TypeVar
 
 import pytest
@@ -15,6 +17,7 @@ from strandline._strandline import _flush_log
 from strandline._workers.handlers import TRACING
 from support.brokers import Missing
 from support.compare import absent
+from support.hardware import FaultyHardware
 
 T = TypeVar("T")
 Isolation: TypeAlias = Literal["thread", "process"]
@@ -41,6 +44,17 @@ def caplog(caplog: pytest.LogCaptureFixture) -> pytest.LogCaptureFixture:
     gc.collect()
     _flush_log()
     return caplog
+
+
+@pytest.fixture
+def hardware(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FaultyHardware:
+    """Inject disk and clock faults into the broker processes that the test starts."""
+    if sys.platform != "linux":
+        pytest.skip("injects faults with LD_PRELOAD")
+
+    hardware = FaultyHardware(tmp_path)
+    monkeypatch.setenv("LD_PRELOAD", str(hardware.library))
+    return hardware
 
 
 @pytest.fixture

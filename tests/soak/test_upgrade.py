@@ -130,6 +130,35 @@ def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Pa
                 assert producer.send(topic, "record").result().offset == 0
 
 
+@pytest.mark.parametrize("is_shutdown_clean", [True, False], ids=["stopped", "killed"])
+def test_a_single_broker_rolls_back_and_upgrades_again(tmp_path: Path, is_shutdown_clean: bool) -> None:
+    """The release does not read the journal, which matters only after a power loss."""
+    with chaos.running(tmp_path, Released, places=on_loopback(1)) as nodes:
+        [node] = nodes.all
+        values: list[bytes] = []
+
+        def write_and_check() -> None:
+            with sl.connect(nodes.bootstrap) as client, client.producer() as producer:
+                client.create_topic("orders", 1, exist_ok=True)
+                for _ in range(200):
+                    values.append(b"order-%d" % len(values))
+                    producer.send("orders", values[-1]).result()
+                messages = client.consumer("orders", start="earliest", stop_at_end=True)
+                assert [message.value for message in messages] == values
+
+        write_and_check()
+        for is_upgraded in (True, False, True):
+            if node.is_upgraded:
+                until("the journal exists", lambda: any(tmp_path.rglob("strandline-journal-*")))
+            if is_shutdown_clean:
+                node.stop()
+            else:
+                node.kill()
+            node.is_upgraded = is_upgraded
+            nodes.start(node)
+            write_and_check()
+
+
 class ReleasedWithRegistry(Released):
     """A node of the last release that also serves the schema registry."""
 

@@ -1,4 +1,4 @@
-"""Simulates a hung disk, a slow disk or a skewed clock in a broker process, using an LD_PRELOAD library."""
+"""Simulates a hung, slow or failing disk, or a skewed clock in a broker process, using an LD_PRELOAD library."""
 
 import subprocess
 from collections.abc import Iterator
@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Literal
 
 SOURCE = """
+#include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
 #include <sys/syscall.h>
@@ -21,6 +22,7 @@ static void hang(void) { while (has("hung")) usleep(50000); }
 static int flush(long call, int file) {
     hang();
     if (has("slow")) sleep(2);
+    if (has("failing")) { errno = EIO; return -1; }
     return syscall(call, file);
 }
 int fsync(int file) { return flush(SYS_fsync, file); }
@@ -67,8 +69,8 @@ class FaultyHardware:
         self.library = _compile(SOURCE, f'FOLDER="{directory}"', directory / "hardware.so")
 
     @contextmanager
-    def fault(self, name: Literal["hung", "slow", "ahead", "behind"], pid: int | None) -> Iterator[None]:
-        """Hang a process's disk, delay its fsyncs by 2 s, or shift its clock by 5 h, for the duration of a block."""
+    def fault(self, name: Literal["hung", "slow", "failing", "ahead", "behind"], pid: int | None) -> Iterator[None]:
+        """Hang a process's disk, delay its fsyncs by 2 s or fail them, or shift its clock by 5 h, during a block."""
         assert pid is not None
         switch = self.directory / f"{name}-{pid}"
         switch.touch()

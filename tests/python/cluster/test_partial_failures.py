@@ -1,7 +1,6 @@
 """Brokers with a network partition, a slow or hung disk, or a skewed clock."""
 
 import os
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -24,16 +23,6 @@ OFFSET_COMMIT = 8
 FIND_COORDINATOR = 10
 NOT_LEADER_OR_FOLLOWER = 6
 HOUR_MS = 3_600_000
-
-
-@pytest.fixture
-def hardware(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FaultyHardware:
-    if sys.platform != "linux":
-        pytest.skip("injects faults with LD_PRELOAD")
-
-    hardware = FaultyHardware(tmp_path)
-    monkeypatch.setenv("LD_PRELOAD", str(hardware.library))
-    return hardware
 
 
 def create(bootstrap: str, topic: str, replicas: list[int], config: dict[str, str] | None = None) -> None:
@@ -215,7 +204,7 @@ def test_clock_skew_is_reported_and_expires_no_records(hardware: FaultyHardware)
 
 def test_a_slow_disk_on_a_follower_is_reported(tmp_path: Path, hardware: FaultyHardware) -> None:
     with sl.Cluster(tmp_path / "data", brokers=3, isolation="process") as cluster, cluster.producer() as producer:
-        create(cluster.bootstrap_servers, "orders", [0, 1, 2], {"flush.messages": "1"})
+        create(cluster.bootstrap_servers, "orders", [0, 1, 2])
         producer.send("orders", "fast").result()
         follower = cluster.broker(2)
         with hardware.fault("slow", follower.pid):
@@ -230,7 +219,7 @@ def test_a_controller_with_a_hung_disk_hands_over_its_partitions(tmp_path: Path,
     with sl.Cluster(tmp_path / "data", brokers=3, isolation="process") as cluster, cluster.producer() as producer:
         hung = active_controller(cluster)
         others = [broker for broker in cluster.brokers if broker.id != hung]
-        config = {"flush.messages": "1", "min.insync.replicas": "2"}
+        config = {"min.insync.replicas": "2"}
         create(cluster.bootstrap_servers, "orders", [hung, *(broker.id for broker in others)], config)
         producer.send("orders", "before").result()
 
@@ -281,7 +270,7 @@ def test_a_connection_that_is_stuck_on_a_hung_disk_is_closed(tmp_path: Path, har
         stack.callback(nodes.kill)
         leader = nodes.all[0]
         address = leader.place.address
-        create(address, "orders", [0, 1], {"flush.messages": "1"})
+        create(address, "orders", [0, 1])
         until("it leads", lambda: write(address, "orders", -1) == 0)
 
         with hardware.fault("hung", leader.process.pid):
@@ -295,7 +284,7 @@ def test_commits_that_queue_behind_a_hung_write_do_not_silence_the_broker(
     tmp_path: Path, hardware: FaultyHardware
 ) -> None:
     with ExitStack() as stack:
-        settings = {"log.flush.interval.messages": "1", "offsets.topic.num.partitions": "1"}
+        settings = {"offsets.topic.num.partitions": "1"}
         nodes = Nodes(tmp_path, settings | {"offsets.topic.replication.factor": "1"}, places=on_loopback(1))
         stack.callback(nodes.kill)
         create(nodes.bootstrap, "orders", [0])
