@@ -270,7 +270,7 @@ impl ClusterSource {
     }
 
     /// Returns the cluster, if its brokers run in this process, so that their logs can be read directly.
-    fn embedded_cluster(&self) -> Option<&Arc<LocalCluster>> {
+    pub fn embedded_cluster(&self) -> Option<&Arc<LocalCluster>> {
         Some(self.brokers.as_ref()?.local()).filter(|cluster| !cluster.is_apart())
     }
 

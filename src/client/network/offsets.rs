@@ -3,6 +3,7 @@
 //! Each call queries all responsible brokers concurrently. It retries until its timeout, because the metadata may be
 //! stale or a coordinator may have moved.
 
+mod epochs;
 mod groups;
 mod skippable;
 
@@ -17,11 +18,9 @@ use strandline_connection::{ClientError, Result, TransferProgress};
 use strandline_protocol::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
 };
-use strandline_protocol::messages::offset_for_leader_epoch::{
-    OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
 use strandline_protocol::{ApiKey, ErrorCode};
 
+pub use self::epochs::{EpochQuery, epoch_ends, epoch_ends_at};
 pub use self::groups::{
     CommittedOffset, ConsumerGroupMetadata, PendingOffsets, check_committed, commit, commit_once, commit_request,
     committed, committed_request, group_error, of_current_topics, read_committed, with_commit_advice,
@@ -218,44 +217,6 @@ pub fn local_start<'a>(
             Err(error) if error.code() == Some(ErrorCode::UNSUPPORTED_VERSION) => Ok(0),
             Err(error) => Err(error),
         }
-    })
-}
-
-/// Returns the end offset of `epoch` in the leader's log, or `None` if the leader has no epoch up to `epoch`. A reader
-/// whose last record is from `epoch` has lost records if its position is beyond this offset.
-///
-/// # Errors
-/// The last attempt's error, if no attempt succeeds before `within` has elapsed.
-pub fn epoch_end<'a>(
-    network: &'a NetworkClient,
-    partition: &'a TopicPartition,
-    epoch: LeaderEpoch,
-    within: Duration,
-) -> BoxFuture<'a, Result<Option<Offset>>> {
-    Box::pin(async move {
-        let topics = [Arc::from(partition.topic.as_str())];
-        retrying(network, within, || async {
-            network.refresh(MetadataRequestScope::Topics(&topics)).await?;
-            let context = || format!("the end of leader epoch {epoch} in {partition}");
-            let leader = network.view().leader_or_error(partition);
-            let (leader, current_leader_epoch) = leader.map_err(|code| ClientError::kafka(code, context()))?;
-
-            let connection = network.connection(leader).await?;
-            let version = connection.version(ApiKey::OffsetForLeaderEpoch)?;
-            let wanted =
-                OffsetForLeaderPartition { partition: partition.partition, current_leader_epoch, leader_epoch: epoch };
-            let topic = OffsetForLeaderTopic { topic: partition.topic.as_str().into(), partitions: vec![wanted] };
-            let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: vec![topic] };
-            let response = connection.call_at(&request, version, network.config().request_timeout).await?;
-
-            match response.topics.into_iter().flat_map(|topic| topic.partitions).next() {
-                Some(found) if found.error_code != ErrorCode::NONE => {
-                    Err(ClientError::kafka(found.error_code, context()))
-                }
-                found => Ok(found.filter(|found| found.leader_epoch >= 0).map(|found| found.end_offset)),
-            }
-        })
-        .await
     })
 }
 

@@ -13,7 +13,7 @@ use strandline_common::shutdown::Shutdown;
 use strandline_connection::{ResponseBuffers, TrafficCounters};
 use strandline_network::NetworkClient;
 use strandline_network::config::{Backoff, NetworkConfig, Partitioner};
-use strandline_network::offsets::{EARLIEST, IsolationLevel, LATEST, epoch_end, list_offsets};
+use strandline_network::offsets::{EARLIEST, EpochQuery, IsolationLevel, LATEST, epoch_ends, list_offsets};
 use strandline_scan::source::{LocalPartition, PartitionCursor, PartitionOffsetRange, ScanSource, SharedScanSource};
 use strandline_scan::{ColumnForm, KafkaFetchSource, LocalLogSource, ScanError, ValueSchemas};
 
@@ -164,11 +164,13 @@ impl IcebergTables {
                 let range = PartitionOffsetRange { partition, start: start.offset.min(end), end };
                 let mut lost_from = None;
                 // Records can only be lost in a leader change, so check only if the epoch differs.
-                if let Some((read_offset, epoch)) =
+                if let Some((read_offset, read_epoch)) =
                     positions.get(&partition).filter(|(_, known)| *known >= 0 && *known != epoch)
                 {
-                    let end = epoch_end(&network, name, *epoch, timeout).await.map_err(ScanError::from)?;
-                    lost_from = end.filter(|end| end < read_offset);
+                    let queries = [EpochQuery { partition: name.clone(), leader_epoch: epoch, epoch: *read_epoch }];
+                    let found = epoch_ends(&network, &queries, timeout).await.map_err(ScanError::from)?;
+                    let epoch_end = found.get(name).filter(|end| end.leader_epoch >= 0);
+                    lost_from = epoch_end.map(|end| end.end_offset).filter(|end| end < read_offset);
                 }
                 readable.push(ReadablePartition { epoch, lost_from, ..ReadablePartition::new(remote.clone(), range) });
             }

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use strandline_broker::{Broker, FetchIsolation, OffsetLookupError, PartitionOffsets};
 use strandline_client::ClientError;
 use strandline_common::clock::SharedClock;
-use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartition, Uuid};
 use strandline_config::broker as key;
 use strandline_log::SkipSearch;
 use strandline_network::connection_errors::{self, EARLY};
@@ -397,6 +397,14 @@ impl PartitionCursor for EmbeddedCursor {
 }
 
 impl LocalCluster {
+    /// Returns the leader epoch of each partition of a topic, or `None` if no running broker knows the topic.
+    pub fn leader_epochs(&self, topic: &str) -> Option<Vec<LeaderEpoch>> {
+        best_informed_broker(self)?.controller().read(|image| {
+            let partitions = &image.topic(topic)?.partitions;
+            Some(partitions.iter().map(|partition| partition.leader_epoch).collect())
+        })
+    }
+
     /// Returns the URL and options of the object store for remote segments, or `None` if tiered storage is disabled.
     /// The options come from an in-process broker's current config, or else from the static properties.
     pub fn store_of_remote_segments(&self) -> Option<(String, String)> {

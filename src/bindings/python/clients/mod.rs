@@ -19,4 +19,5 @@ pub(crate) mod jobs;
 pub(crate) mod mirror;
 pub(crate) mod new_topics;
 pub(crate) mod topic;
+pub(crate) mod topic_epochs;
 pub(crate) mod users;

@@ -7,7 +7,7 @@
 //! records at those offsets. When the leader epoch changes, the consumer therefore requests the end offset of the epoch
 //! of the last record it read (KIP-320), and fetches nothing from the partition until the leader responds.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -15,18 +15,13 @@ use strandline_common::ids::{LeaderEpoch, NodeId, Offset, Timestamp, TopicPartit
 use strandline_connection::describe_lost_offsets;
 use strandline_network::MetadataRequestScope;
 use strandline_network::config::OffsetResetStrategy;
-use strandline_network::offsets;
-use strandline_protocol::messages::offset_for_leader_epoch::{
-    EpochEndOffset, OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
-};
-use strandline_protocol::{ApiKey, ErrorCode};
+use strandline_network::offsets::{self, EpochQuery};
+use strandline_protocol::ErrorCode;
+use strandline_protocol::messages::offset_for_leader_epoch::EpochEndOffset;
 
 use super::fetcher::Fetcher;
 use super::subscription::{AssignedPartition, ConsumerPosition, LogDivergence};
 use crate::{ClientError, Result};
-
-/// The first version of OffsetForLeaderEpoch that consumers may send.
-const MIN_CONSUMER_VERSION: i16 = 3;
 
 /// A partition whose position is being looked up, and the position's seek generation when the lookup started.
 type FetchPositionLookup = (TopicPartition, u64);
@@ -260,7 +255,14 @@ impl Fetcher {
 
     /// Checks with a new leader that its log was not truncated below the fetch positions (KIP-320).
     async fn validate_with_leader(&self, leader: NodeId, requested: Vec<UnvalidatedFetchPosition>) {
-        match self.epoch_ends(leader, &requested).await {
+        let queries = requested.iter().map(|position| EpochQuery {
+            partition: position.lookup.0.clone(),
+            leader_epoch: position.leader_epoch,
+            epoch: position.epoch,
+        });
+        let queries: Vec<_> = queries.collect();
+
+        match offsets::epoch_ends_at(&self.network, leader, &queries).await {
             Ok(Some(ends)) => {
                 for position in &requested {
                     match ends.get(&position.lookup.0) {
@@ -290,39 +292,6 @@ impl Fetcher {
                 self.refresh_assigned();
             }
         }
-    }
-
-    /// Asks the leader where each position's epoch ends. Returns `None` if the broker is too old for that request.
-    async fn epoch_ends(
-        &self,
-        leader: NodeId,
-        requested: &[UnvalidatedFetchPosition],
-    ) -> Result<Option<HashMap<TopicPartition, EpochEndOffset>>> {
-        let connection = self.network.connection(leader).await?;
-        let version = match connection.version(ApiKey::OffsetForLeaderEpoch) {
-            Ok(version) if version >= MIN_CONSUMER_VERSION => version,
-            _ => return Ok(None),
-        };
-
-        let mut topics: BTreeMap<&str, Vec<OffsetForLeaderPartition>> = BTreeMap::new();
-        for position in requested {
-            let name = &position.lookup.0;
-            topics.entry(&name.topic).or_default().push(OffsetForLeaderPartition {
-                partition: name.partition,
-                current_leader_epoch: position.leader_epoch,
-                leader_epoch: position.epoch,
-            });
-        }
-        let topics =
-            topics.into_iter().map(|(topic, partitions)| OffsetForLeaderTopic { topic: topic.into(), partitions });
-        let request = OffsetForLeaderEpochRequest { replica_id: -1, topics: topics.collect() };
-        let response = connection.call_at(&request, version, self.network.config().request_timeout).await?;
-
-        let ends = response.topics.into_iter().flat_map(|topic| {
-            let name = topic.topic.to_string();
-            topic.partitions.into_iter().map(move |end| (TopicPartition::new(name.clone(), end.partition), end))
-        });
-        Ok(Some(ends.collect()))
     }
 
     /// Compares a position with the end of its epoch in the new leader's log. If records that were already consumed
