@@ -35,7 +35,7 @@ from strandline._sql.tables import quoted
 from strandline.export._delta_large_rows import plan_overwrite
 from strandline.export._delta_options import DeltaOptions
 from strandline.export._delta_types import delta_schema
-from strandline.export._durable import create_directory, sync_delta_commit
+from strandline.export._durable import check_delta_log, create_directory, sync_delta_commit
 from strandline.export._specs import DELETED
 from strandline.export._target import Overtaken, UnclassifiedFailure
 
@@ -116,8 +116,13 @@ class DeltaStore:
     def _open(self) -> deltalake.DeltaTable | None:
         if not self._spec.is_in_cloud and not os.path.exists(self._spec.target):
             return None
-        with self._translate_errors(), suppress(TableNotFoundError):
-            return deltalake.DeltaTable(self._spec.target, storage_options=self._options.current())
+        try:
+            with self._translate_errors(), suppress(TableNotFoundError):
+                return deltalake.DeltaTable(self._spec.target, storage_options=self._options.current())
+        except UnclassifiedFailure:
+            if not self._spec.is_in_cloud:
+                check_delta_log(Path(self._spec.target))
+            raise
         return None
 
     def sync(self) -> None:

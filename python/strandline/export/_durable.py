@@ -6,7 +6,7 @@ import json
 import os
 import sys
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 from urllib.parse import unquote
 
 if TYPE_CHECKING:
@@ -66,11 +66,7 @@ def sync_delta_commit(table: Path, version: int) -> None:
     data_files = _added_files(table, commit)
     for path, size in data_files.items():
         if not path.exists() or path.stat().st_size != size:
-            raise ValueError(
-                f"{path} is missing or incomplete, as after a power loss during the table's last commit: delete the "
-                f"files in {log} whose names start with {version:020}, as well as _last_checkpoint, and run the export "
-                "again"
-            )
+            raise _incomplete_error(path, commit)
         _sync_file(path)
 
     directories = {table / parent for path in data_files for parent in path.relative_to(table).parents}
@@ -83,11 +79,39 @@ def sync_delta_commit(table: Path, version: int) -> None:
     sync_directory(log)
 
 
+def check_delta_log(table: Path) -> None:
+    """Raise if a power loss has torn the last entry of a local Delta table's log, which deltalake then cannot open."""
+    commit = max((table / "_delta_log").glob("[0-9]" * 20 + ".json"), default=None)
+    if commit is None:
+        return
+
+    try:
+        actions = _actions(commit)
+    except ValueError as error:
+        raise _incomplete_error(commit, commit) from error
+    if not actions:
+        raise _incomplete_error(commit, commit)
+
+    checkpoint = commit.with_suffix(".checkpoint.parquet")
+    if checkpoint.exists() and not checkpoint.read_bytes().endswith(b"PAR1"):
+        raise _incomplete_error(checkpoint, commit)
+
+
+def _incomplete_error(path: Path, commit: Path) -> ValueError:
+    return ValueError(
+        f"{path} is missing or incomplete, as after a power loss during the table's last commit: delete the files in "
+        f"{commit.parent} whose names start with {commit.stem}, as well as _last_checkpoint, and run the export again"
+    )
+
+
+def _actions(commit: Path) -> list[dict[str, Any]]:
+    return [json.loads(line) for line in commit.read_bytes().splitlines() if line]
+
+
 def _added_files(table: Path, commit: Path) -> dict[Path, int]:
     """Return the size of each data file in the table's directory that a commit adds."""
     sizes = {}
-    for line in commit.read_text(encoding="utf-8").splitlines():
-        action = json.loads(line) if line else {}
+    for action in _actions(commit):
         added = action.get("add") or action.get("cdc")
         # A shallow clone refers to another table's files by their absolute URLs.
         if added is not None and ":/" not in added["path"] and not added["path"].startswith("/"):

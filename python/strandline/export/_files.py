@@ -124,7 +124,7 @@ def _has_linked(path: Path, content: bytes) -> bool:
     with os.fdopen(descriptor, "wb") as file:
         file.write(content)
         file.flush()
-        os.fsync(descriptor)
+        sync_descriptor(descriptor)
         try:
             # Passing `src_dir_fd` makes Python follow the /proc symlink. The descriptor is unused, as the path is
             # absolute.

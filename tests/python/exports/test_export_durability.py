@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 from typing import Any
 
+import deltalake
 import pyarrow as pa
 import pytest
 
@@ -25,6 +26,15 @@ def test_every_delta_file_is_fsynced(table: Lake, monkeypatch: pytest.MonkeyPatc
         assert [path for path in paths if path.stat().st_ino not in synced_inodes] == []
 
 
+def follow_power_loss_advice(table: Lake) -> None:
+    message = failure(table.export(), "power loss")
+    advice = re.search(r"delete the files in (.+) whose names start with (\d+)", message)
+    assert advice is not None
+    for path in Path(advice[1]).glob(f"{advice[2]}*"):
+        path.unlink()
+    table.run()
+
+
 def test_a_delta_commit_that_lost_its_data_stops_the_export(table: Lake) -> None:
     table.send([1])
     table.run()
@@ -35,11 +45,21 @@ def test_a_delta_commit_that_lost_its_data_stops_the_export(table: Lake) -> None
         os.truncate(path, 0)
 
     table.send([3])
-    message = failure(table.export(), "power loss")
-    advice = re.search(r"delete the files in (.+) whose names start with (\d+)", message)
-    assert advice is not None
-    for path in Path(advice[1]).glob(f"{advice[2]}*"):
-        path.unlink()
-
-    table.run()
+    follow_power_loss_advice(table)
     assert table.column() == [1, 2, 3]
+
+
+@pytest.mark.parametrize(
+    ("version", "suffix", "size"), [(0, "json", 0), (1, "json", 20), (1, "checkpoint.parquet", 20)]
+)
+def test_a_torn_delta_log_entry_stops_the_export(table: Lake, version: int, suffix: str, size: int) -> None:
+    for number in range(version + 1):
+        table.send([number])
+        table.run()
+    if suffix != "json":
+        deltalake.DeltaTable(table.target).create_checkpoint()
+        (table.target / "_delta_log" / "_last_checkpoint").unlink()
+    os.truncate(table.target / "_delta_log" / f"{version:020}.{suffix}", size)
+
+    follow_power_loss_advice(table)
+    assert table.column() == list(range(version + 1))
