@@ -14,6 +14,7 @@ Each module depends only on the modules listed above it.
 | `topics` | looks up topic existence and end offsets, and waits for new topics |
 | `topic_configs` | creates topics with required and optional configs, and reads configs for safety checks |
 | `origins` | checks that a saved position belongs to a topic, even after a migration |
+| `epochs` | detects a log that has lost records, even if their offsets were reused |
 | `cursor` | a position in an input; detects recreated topics, failovers, and lost offsets or tombstones |
 | `display` | formats rows for error messages and notebooks |
 | `pace` | decides how long a job pauses between micro-batches |

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 import hashlib
 import time
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
 
 from strandline._jobs import topics
+from strandline._jobs.epochs import EpochRange, LeaderEpochs
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.topic_configs import configs_for_check
 from strandline.errors import JobError, OffsetOutOfRangeError
@@ -44,6 +45,15 @@ class Discontinuity(NamedTuple):
         return f"call reset(start={self.restart!r}) to keep the existing rows and resume there, or {rebuild}"
 
 
+class SavedEpochs(TypedDict):
+    """The leader epochs of a job's positions, in their JSON form."""
+
+    # The topic's `Lineage.saved_id`. A mirrored copy has the same offsets, but its own epochs.
+    id: str
+    # An `EpochRange` for each partition.
+    partitions: dict[str, list[int]]
+
+
 class InputCursor:
     """Reads one topic for one attempt of a job."""
 
@@ -70,6 +80,7 @@ class InputCursor:
         self._saved_id = saved_id
         # The most recent scan of all committed offsets. Reads within its ranges skip the offset lookup.
         self._last_log: Scan | None = None
+        self._epochs = LeaderEpochs(self.topic)
 
     @property
     def lineage(self) -> Lineage:
@@ -100,6 +111,34 @@ class InputCursor:
             partition: self.lineage.rewound(self._saved_id, partition, offset) for partition, offset in offsets.items()
         }
 
+    def restore_epochs(self, saved: SavedEpochs | None) -> None:
+        """Make `check_epochs` verify the leader epochs of a checkpoint, if it has any for this topic."""
+        if saved is not None and saved["id"] == self.lineage.saved_id:
+            self._epochs.restore({int(index): EpochRange(*read) for index, read in saved["partitions"].items()})
+
+    def epochs_to_save(self, offsets: Mapping[int, int]) -> SavedEpochs:
+        """Return the leader epochs for a checkpoint at these offsets."""
+        partitions = {str(partition): list(read) for partition, read in self._epochs.ranges_at(offsets).items()}
+        return {"id": self.lineage.saved_id, "partitions": partitions}
+
+    def check_epochs(self, positions: Mapping[int, int]) -> None:
+        """Raise if the log has lost records that the job has read. Call this between `log` and reading its records."""
+        lost = self._epochs.find_lost(self.known_ranges, positions)
+        if not lost:
+            return
+
+        restart = dict(positions)
+        for partition, offsets in lost.items():
+            restart[partition] = min(offsets.start, positions.get(partition, 0))
+
+        partition, offsets = min(lost.items())
+        log_end = topics.ends(self.topic)[partition]
+        if log_end <= offsets.start:
+            raise self._truncated_error(partition, offsets.stop, f"and that log ends at {log_end}", restart)
+        causes = "for example, after an unclean leader election, a power loss or a restore"
+        rewrite = f"but that log was truncated to offset {offsets.start} and rewritten ({causes})"
+        raise self._truncated_error(partition, offsets.stop, rewrite, restart)
+
     def log(self, start: Any = "earliest", end: Any = "latest", **options: Any) -> Scan:
         """Return an offsets-only scan of the cursor's partitions between two positions."""
         scan = self.topic._job_scan(start, end, partitions=self._partitions, columns=["offset"], **options)
@@ -117,7 +156,10 @@ class InputCursor:
         except OffsetOutOfRangeError as error:
             # Jobs retry this error, but a start position stays out of range.
             raise JobError(f"the job cannot start at {position!r}: {error}") from error
-        return {partition: first for partition, (first, _) in scan._ranges.items()}
+
+        offsets = {partition: first for partition, (first, _) in scan._ranges.items()}
+        self.check_epochs(offsets)
+        return offsets
 
     def scan(self, ranges: Ranges, *, allow_expired: bool = False, **options: Any) -> Scan:
         """Return a scan of exactly these offsets, with the given options of `Topic.scan`.
@@ -163,8 +205,9 @@ class InputCursor:
         raise self._error_for(Discontinuity("recreated", problem, "earliest"))
 
     def checked_log(self) -> Scan:
-        """Return a scan of the committed offsets, after checking that every position lies within the log."""
+        """Return a scan of the committed offsets, after checking that the log still continues at every position."""
         log = self.log()
+        self.check_epochs(self.positions)
         for partition, (first, end) in log._ranges.items():
             position = self.positions.get(partition, 0)
             if position < first:
@@ -191,10 +234,14 @@ class InputCursor:
 
     def truncated(self, partition: int, position: int, log_end: int) -> Exception:
         """Return the error for a partition that ends before an offset that the job has read."""
-        problem = f"it has read {self.topic.name}-{partition} up to offset {position}, and that log ends at {log_end}"
+        return self._truncated_error(partition, position, f"and that log ends at {log_end}", self.positions)
+
+    def _truncated_error(self, partition: int, position: int, finding: str, valid_ends: Mapping[int, int]) -> Exception:
+        """Return the error for a truncated partition. The job's output matches the log up to `valid_ends`."""
+        problem = f"it has read {self.topic.name}-{partition} up to offset {position}, {finding}"
         restart = {}
         for index, (first, end) in self.log()._ranges.items():
-            restart[index] = min(end, max(first, self.positions.get(index, 0)))
+            restart[index] = min(end, max(first, valid_ends.get(index, 0)))
         return self._error_for(Discontinuity("truncated", problem, restart))
 
     def check_tombstones(self, unread: Ranges, unread_since: float) -> None:

@@ -93,13 +93,14 @@ class ExportContext:
     def first_state(self, start: Any) -> ExportState:
         """Return the checkpoint of a topic export that has written nothing, and begins at `start`."""
         cursor = self.new_cursor()
-        first = to_saved(cursor.offsets_at(start))
+        offsets = cursor.offsets_at(start)
         return {
             "settings": self.spec.settings(),
             "target": self.spec.target,
             "id": cursor.lineage.saved_id,
-            "first": first,
-            "offsets": dict(first),
+            "first": to_saved(offsets),
+            "offsets": to_saved(offsets),
+            "epochs": cursor.epochs_to_save(offsets),
             "step": 0,
             "unfinished": None,
             "fields": None,

@@ -70,6 +70,7 @@ class DeltaTarget(Target):
             cursor.positions = cursor.rewound(dict.fromkeys(partitions, 0) | from_saved(state["first"]))
         else:
             cursor.positions = cursor.rewound(table_positions)
+            cursor.restore_epochs(store.saved_epochs())
             self._check_matches_checkpoint(state, cursor, startup, store.offsets(lineage, partitions))
 
         state["unfinished"] = None
@@ -194,6 +195,7 @@ class DeltaTarget(Target):
         marks = marks_for(cursor.lineage, ends, Contents.TOPIC, digest(last_records))
         marks["payload"] = _payload_digest(last_records)
         marks |= {f"end/{partition}": ends.get(partition, 0) for partition in cursor.known_ranges}
+        store.epochs_to_save = cursor.epochs_to_save(ends)
 
         # Without rows there is no schema to create a table from, so only an existing table gets the offsets.
         if rows is None:

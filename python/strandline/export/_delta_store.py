@@ -12,6 +12,8 @@ ORIGIN is the first id of the source topic.
 | `payload` | for a topic, the same digest without timestamps, to recognize the same data on a new cluster |
 | `end/PARTITION` | the offsets that `payload` refers to, under a name that does not depend on the origin |
 
+A topic export's commit info also contains `strandline.epochs`: the leader epochs of its offsets, as JSON.
+
 Crash: a commit is atomic, and contains both its rows and its marks. It uses the table handle that read the marks, so it
 fails if another process has committed them in the meantime. A local commit is fsynced before the export continues.
 """
@@ -19,6 +21,7 @@ fails if another process has committed them in the meantime. A local commit is f
 from __future__ import annotations
 
 import enum
+import json
 import os
 import re
 from contextlib import contextmanager, suppress
@@ -42,6 +45,7 @@ from strandline.export._target import Overtaken, UnclassifiedFailure
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
+    from strandline._jobs.cursor import SavedEpochs
     from strandline._jobs.origins import Lineage
     from strandline.export._specs import ExportSpec
 
@@ -52,6 +56,7 @@ _NO_OFFSET = -1
 _DELETED_FLAG = "__strandline_deleted"
 # The key in the commit info that names the export.
 _AUTHOR = "strandline.export"
+_EPOCHS = "strandline.epochs"
 # The operations that change rows, as opposed to maintenance such as OPTIMIZE and VACUUM.
 _ROW_CHANGE = re.compile("WRITE|DELETE|UPDATE|MERGE|RESTORE|TRUNCATE|COPY INTO|STREAMING UPDATE|.*REPLACE TABLE.*")
 # The operations that can add or modify rows. A `CREATE TABLE` without a query adds none.
@@ -97,6 +102,8 @@ class DeltaStore:
         self._table = self._open()
         # The marks read or written so far, which the next commit assumes are unchanged.
         self._marks: dict[str, int | None] = {}
+        # The leader epochs of the offsets in the next commit.
+        self.epochs_to_save: SavedEpochs | None = None
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:
@@ -205,6 +212,18 @@ class DeltaStore:
         saved = self.mark(f"{lineage.ids[0]}/failovers")
         return len(lineage.failovers) if saved is None else saved
 
+    def saved_epochs(self) -> SavedEpochs | None:
+        """Return the leader epochs in this export's last commit, if the table's history still contains them."""
+        if self._table is None or self.mark("contents") != Contents.TOPIC:
+            return None
+
+        with self._translate_errors():
+            for commit in self._table.history():
+                if commit.get(_AUTHOR) == self._spec.name:
+                    epochs: SavedEpochs | None = json.loads(commit.get(_EPOCHS, "null"))
+                    return epochs
+        return None
+
     def foreign_change(self, *, ignore_exports: bool) -> str | None:
         """Describe a commit by another writer that changed rows after this export's last commit, if there is one."""
         if self._table is None or self.mark("contents") is None:
@@ -251,8 +270,10 @@ class DeltaStore:
 
     def _commit_properties(self, marks: Marks, **options: Any) -> deltalake.CommitProperties:
         transactions = [deltalake.Transaction(self._transaction_app_id(name), value) for name, value in marks.items()]
-        author = {_AUTHOR: self._spec.name}
-        return deltalake.CommitProperties(custom_metadata=author, app_transactions=transactions, **options)
+        commit_info = {_AUTHOR: self._spec.name}
+        if self.epochs_to_save is not None:
+            commit_info[_EPOCHS] = json.dumps(self.epochs_to_save)
+        return deltalake.CommitProperties(custom_metadata=commit_info, app_transactions=transactions, **options)
 
     def _write(self, rows: pa.Table | pa.RecordBatchReader, marks: Marks, **options: Any) -> None:
         assert self._table is not None

@@ -80,6 +80,8 @@ class ParquetTarget(Target):
             state["step"] = last_micro_batch
             state["unfinished"] = None
         elif last_micro_batch > state["step"]:
+            # If the log has lost records too, restarting at the checkpoint would skip the records that replaced them.
+            cursor.check_epochs(self.positions(state, cursor.lineage, []))
             cause = f"its checkpoint ends at micro-batch {state['step']}" if state["step"] else "it has no checkpoint"
             restart = from_saved(state["offsets"]) if state["step"] else "earliest"
             raise self.would_duplicate(f"{spec.target} contains the export's file {last_file}, but {cause}", restart)

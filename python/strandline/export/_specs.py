@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._jobs.identity import JobId
 from strandline._jobs.log import State, StateFormat
+
+if TYPE_CHECKING:
+    from strandline._jobs.cursor import SavedEpochs
 
 # The prefix of the reader's internal columns. It is a control character because field names can start with underscores.
 OWN = "\x1f"
@@ -127,6 +130,8 @@ class ExportState(State, total=False):
 
     # The offsets up to which the target is known to be complete.
     finished: dict[str, int]
+    # The leader epochs of `offsets`.
+    epochs: SavedEpochs
     # The number of Parquet files written by finished micro-batches.
     files: int
     # Whether the last micro-batch used Hive-compatible directory names. A repeat must use the same names.

@@ -49,8 +49,10 @@ class TopicMicroBatchLoop:
         if self._cursor.has_failed_over:
             context.reporter.warn_of_failover(self._spec.topic)
 
+        self._cursor.restore_epochs(self._state.get("epochs"))
         self._target = context.new_target()
         self._target.resume(self._state, self._cursor, startup)
+        self._cursor.check_epochs(self._cursor.positions)
         self._adopt_state()
 
         self._reader = context.new_reader(self._state["value_format"])
@@ -152,6 +154,7 @@ class TopicMicroBatchLoop:
         """Commit the checkpoint, including the offsets up to which the target is complete."""
         positions = self._cursor.positions
         self._state["finished"] = to_saved(positions)
+        self._state["epochs"] = self._cursor.epochs_to_save(from_saved(self._state["offsets"]))
         self._context.ownership.check_topic()
         self._log.commit(self._state, {(self._spec.topic, index): offset for index, offset in positions.items()})
 

@@ -101,6 +101,10 @@ class MicroBatchLoop:
         if may_have_lost_state:
             self._warn_of_lost_state()
 
+        for name in spec.rows:
+            self.readers[name].cursor.restore_epochs(inputs.get(name, {}).get("epochs"))
+        self._check_epochs()
+
         # Save the run ID and the resolved start offsets, because "latest" or "1h" would differ after a restart.
         self._commit([])
 
@@ -172,6 +176,7 @@ class MicroBatchLoop:
         self.has_caught_up = False
 
         ends = self.input_ends.refresh(is_dormant=is_dormant)
+        self._check_epochs()
         targets = self.input_ends.target_offsets(ends)
         is_periodic_work_due = context.now() > self.periodic_work_at + PERIODIC_INTERVAL
         readable = self.input_ends.readable_offsets(
@@ -212,6 +217,21 @@ class MicroBatchLoop:
             self._finish()
             return None
         return POLL
+
+    def _positions(self, name: str) -> dict[int, int]:
+        """Return the offset up to which each partition of a `rows` input has been processed."""
+        positions = {}
+        for (input_name, partition), buffer in self.windows.buffers.items():
+            if input_name == name:
+                positions[partition] = max(buffer.next_offset, buffer.checked_offset)
+        return positions
+
+    def _check_epochs(self) -> None:
+        """Raise if an input has lost records that were processed, or that were read ahead."""
+        for name in self.spec.rows:
+            positions = self._positions(name)
+            read_ends = {index: max(end, self.merge.position((name, index), end)) for index, end in positions.items()}
+            self.readers[name].cursor.check_epochs(read_ends)
 
     def _do_periodic_work(self, started_at: float, *, is_dormant: bool) -> None:
         """Do the periodic work of the micro-batch that started at the time `started_at`."""
@@ -390,11 +410,15 @@ class MicroBatchLoop:
         self.progress.report_commit(results, rejected)
 
     def _checkpoint(self) -> PipelineState:
+        inputs = {name: reader.state() for name, reader in self.readers.items()}
+        for name in self.spec.rows:
+            inputs[name]["epochs"] = self.readers[name].cursor.epochs_to_save(self._positions(name))
+
         return {
             "run": self.context.run_id,
             "settings": self.spec.settings(),
             "times": self.spec.times(),
-            "inputs": {name: reader.state() for name, reader in self.readers.items()},
+            "inputs": inputs,
             "windows": self.windows.state(),
             "ranks": self.merge.state(),
             "origin": self.origin,
@@ -407,8 +431,8 @@ class MicroBatchLoop:
     def _group_offsets(self) -> dict[Partition, int]:
         """Return the offset up to which every input has read each topic partition."""
         offsets: dict[Partition, int] = {}
-        for (name, partition), buffer in self.windows.buffers.items():
-            key = (self.spec.rows[name].topic, partition)
-            read_to = max(buffer.next_offset, buffer.checked_offset)
-            offsets[key] = min(read_to, offsets.get(key, read_to))
+        for name, rows in self.spec.rows.items():
+            for partition, read_to in self._positions(name).items():
+                key = (rows.topic, partition)
+                offsets[key] = min(read_to, offsets.get(key, read_to))
         return offsets

@@ -38,6 +38,8 @@ class KeptTable:
 
     def read(self, ends: Ranges) -> None:
         """Read up to the ends of these offset ranges."""
+        self.reader.cursor.check_epochs(self.next_offsets)
+
         max_bytes = batch_bytes(self.reader.spec.memory)
         while unread := self._next_ranges(ends):
             table, covered = self.reader.read_within(unread, max_bytes, partition_share(max_bytes, len(unread)))

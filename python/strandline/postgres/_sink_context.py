@@ -68,7 +68,14 @@ class SinkContext:
         """Return a checkpoint in the source topic at `start`, by default at the sink's own start position."""
         cursor = self.new_cursor()
         offsets = cursor.offsets_at(self.start_position if start is None else start)
-        return Checkpoint(self.spec.topic, cursor.id_to_save, offsets, time.time(), named_columns=frozenset())
+        return Checkpoint(
+            self.spec.topic,
+            cursor.id_to_save,
+            offsets,
+            time.time(),
+            named_columns=frozenset(),
+            epochs=cursor.epochs_to_save(offsets),
+        )
 
     def check_claim(self, db: Connection, target: Target) -> None:
         """Stop an idle sink if another run has taken over."""

@@ -15,12 +15,14 @@ from strandline.postgres._database import end_other_backends, one, quoted
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from strandline._jobs.cursor import SavedEpochs
     from strandline._jobs.runner import BaseRunner
     from strandline.postgres._database import Connection
     from strandline.postgres._target import Target
 
 # `run` is the owner's ID, `@`, and the OIDs of the database and this table, which let a later run detect a restore.
-# `offsets` maps each partition to its next offset, and "columns" to `Checkpoint.named_columns`.
+# `offsets` maps each partition to its next offset, "columns" to `Checkpoint.named_columns`, and "epochs" to
+# `Checkpoint.epochs`.
 _TABLES = {
     "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
     "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
@@ -51,6 +53,8 @@ class Checkpoint(NamedTuple):
     unread_since: float
     # The table's columns that a record has named, or `None` if the checkpoint does not list them.
     named_columns: frozenset[str] | None = None
+    # The leader epochs of the offsets, or `None` if the checkpoint does not list them.
+    epochs: SavedEpochs | None = None
 
 
 class Saved(NamedTuple):
@@ -91,7 +95,8 @@ def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved
 
     run, table_oid, topic, topic_id, offsets, unread_since = row
     named_columns = frozenset(offsets.pop("columns")) if "columns" in offsets else None
-    return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since, named_columns))
+    epochs = offsets.pop("epochs", None)
+    return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since, named_columns, epochs))
 
 
 def has_earlier_rows(db: Connection, target: Target) -> bool:
@@ -103,10 +108,12 @@ def has_earlier_rows(db: Connection, target: Target) -> bool:
 
 
 def _values(saved: Saved) -> list[object]:
-    topic, topic_id, offsets, unread_since, named_columns = saved.checkpoint
+    topic, topic_id, offsets, unread_since, named_columns, epochs = saved.checkpoint
     progress: dict[str, object] = {str(partition): offset for partition, offset in offsets.items()}
     if named_columns is not None:
         progress["columns"] = sorted(named_columns)
+    if epochs is not None:
+        progress["epochs"] = epochs
     return [saved.run, saved.table_oid, topic, topic_id, json.dumps(progress), unread_since]
 
 

@@ -173,9 +173,13 @@ class TopicMicroBatchLoop:
             context.reporter.warn_of_failover(topic)
 
         cursor.positions = cursor.rewound(checkpoint.offsets)
+        cursor.restore_epochs(checkpoint.epochs)
+        cursor.check_epochs(cursor.positions)
+        epochs = cursor.epochs_to_save(cursor.positions)
+
         # Discard the bookkeeping left behind if this sink previously replicated a table.
         replicas.forget(self._db, self._target.schema, context.name)
-        return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions)
+        return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions, epochs=epochs)
 
     def _require_empty_table(self) -> None:
         if may_have_rows(self._db, self._target):
@@ -257,8 +261,10 @@ class TopicMicroBatchLoop:
             targets.create_stage(db, target)
             self._staged_target = target
 
+        offsets = self._cursor.positions | ends
         checkpoint = self._checkpoint._replace(
-            offsets=self._cursor.positions | ends,
+            offsets=offsets,
+            epochs=self._cursor.epochs_to_save(offsets),
             named_columns=frozenset(named_columns) if context.spec.columns is None else None,
         )
         # Once the milestone's end offsets are reached, all unread records are newer than its time.

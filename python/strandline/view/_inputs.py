@@ -13,6 +13,7 @@ import pyarrow as pa
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._jobs.epochs import LeaderEpochs
 from strandline._jobs.origins import topic_id
 from strandline._sql.tables import quoted
 from strandline.scan import Scan, _latest as latest
@@ -67,6 +68,7 @@ class Input(ABC):
         self._database = database
         self._pause = pause
         self._log_ranges: Ranges = {}
+        self._epochs = LeaderEpochs(source.topic)
 
     def has_news(self, log: NativeScan) -> bool:
         """Return whether the log has changed since the last update."""
@@ -91,7 +93,9 @@ class Input(ABC):
             return True
 
         ranges = log.ranges
-        return any(ranges.get(partition, (0, 0))[1] < end for partition, (_, end) in self._log_ranges.items())
+        read_ends = {partition: end for partition, (_, end) in self._log_ranges.items()}
+        is_truncated = any(ranges.get(partition, (0, 0))[1] < end for partition, end in read_ends.items())
+        return is_truncated or bool(self._epochs.find_lost(log._ranges, read_ends))
 
     def update(self, log: NativeScan, wanted: Collection[str] | None, *, must_load: bool = False) -> None:
         """Catch up with the log, keeping the `wanted` columns.
@@ -108,6 +112,8 @@ class Input(ABC):
             started_at = monotonic()
             # Mark the input as not loaded, so that the next update starts over if this load fails.
             self._topic_id = None
+            self._epochs = LeaderEpochs(self.source.topic)
+            self._epochs.find_lost(Scan(log)._ranges, log.positions)
             self._load(records, wanted, searches_all_records=must_load)
             self.has_changed = True
             self._has_lost_rows = False

@@ -120,7 +120,10 @@ def test_recovery_when_the_target_is_ahead_of_a_fork(lake: Lake, later: list[int
             lake.run()
             lake.cluster = fork
             lake.send(later, partition=0)
-            follow_reset(lake.export(), failure(lake.export(), "duplicated or skipped|that log ends at"), argument)
+            message = failure(
+                lake.export(), "duplicated or skipped|that log ends at|truncated to offset 1 and rewritten"
+            )
+            follow_reset(lake.export(), message, argument)
     assert lake.column() == ([1, 2, *later] if argument == "start" else [1, *later])
 
 
