@@ -147,7 +147,12 @@ impl ReplicaManager {
 
         if topic_id.is_some_and(|id| id != spec.topic_id) || missing_id_policy == Some(MissingTopicIdPolicy::SetAside) {
             // The topic was, or may have been, deleted and recreated while this broker was offline.
-            set_aside(&self.dir, &spec.id)?;
+            if topic_id.is_none() && !self.dir.holds_records(&spec.id)? {
+                // The topic ID is synced with the first records, so a power loss leaves such directories behind.
+                self.dir.remove_log_dir(&self.dir.path_of(&spec.id))?;
+            } else {
+                set_aside(&self.dir, &spec.id)?;
+            }
             self.unopened_partitions.lock().remove(&spec.id);
             is_new = true;
         }

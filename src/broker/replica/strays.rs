@@ -158,6 +158,10 @@ impl ReplicaManager {
                 self.logs_without_topic_id.lock().remove(id);
                 Ok(partition)
             }
+            MissingTopicIdPolicy::SetAside if !self.dir.holds_records(id)? => {
+                self.evict(&partition, |log| self.dir.delete_log(log))?.delete()?;
+                self.open_blocking(spec.clone())
+            }
             MissingTopicIdPolicy::SetAside => {
                 self.evict(&partition, |log| self.dir.move_log(log, stray_path(&self.dir, id)))?;
                 self.open_blocking(spec.clone())

@@ -12,8 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
 use parking_lot::Mutex;
-use strandline_broker::{Listener, ResponseAction};
-use strandline_protocol::ApiKey;
+use strandline_broker::ResponseAction;
 use tokio::task::coop::unconstrained;
 
 use super::pipeline::{
@@ -24,10 +23,6 @@ use super::pipeline::{
 const MAX_WRITE_BYTES: usize = 32 << 20;
 /// The approximate memory overhead of a waiting write, in addition to its frame.
 const WRITE_OVERHEAD: usize = 4 << 10;
-
-fn is_write_class(overlap: RequestConcurrencyClass) -> bool {
-    matches!(overlap, RequestConcurrencyClass::Produce | RequestConcurrencyClass::Group)
-}
 
 /// A connection's in-flight requests, queued so that many writes can share one upload round.
 #[derive(Default)]
@@ -101,8 +96,7 @@ impl Wake for RequestWaker {
 impl ObjectStoreRequestPipeline {
     /// Returns whether a request may run concurrently with all running requests.
     fn allows(&self, next: RequestConcurrencyClass) -> bool {
-        let allows =
-            |running: RequestConcurrencyClass| running.allows(next) || is_write_class(running) && is_write_class(next);
+        let allows = |running: RequestConcurrencyClass| running.allows(next) || running.is_write() && next.is_write();
         self.running_by_class.iter().all(|(overlap, count)| *count == 0 || allows(*overlap))
     }
 
@@ -119,22 +113,11 @@ impl ObjectStoreRequestPipeline {
             entry.slot = InFlightRequest::Done(reply);
             *self.running_by_class.entry(class).or_default() -= 1;
         }
-        self.held_bytes
-            .update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, is_write_class(class)));
+        self.held_bytes.update(&mut entry.held_bytes, InFlightRequestBytes::for_request(&entry.slot, class.is_write()));
     }
 }
 
 impl RequestPipeline for ObjectStoreRequestPipeline {
-    fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
-        let key = frame.first_chunk().and_then(|key| ApiKey::from_i16(i16::from_be_bytes(*key)));
-        match key {
-            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) if listener == Listener::Client => {
-                RequestConcurrencyClass::Group
-            }
-            _ => RequestConcurrencyClass::for_request(listener, frame),
-        }
-    }
-
     fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
@@ -160,18 +143,16 @@ impl RequestPipeline for ObjectStoreRequestPipeline {
                 *self.running_by_class.entry(work.concurrency_class).or_default() += 1;
                 // Schedule a poll, which registers the request's own waker.
                 self.wakeups.lock().requests.insert(sequence);
-                is_write_class(work.concurrency_class)
+                work.concurrency_class.is_write()
             }
             InFlightRequest::Running(work) => {
                 self.deferred_count += 1;
                 // A commit that is about to start must not stop the connection from reading.
-                self.deferred_count == 1
-                    && is_write_class(work.concurrency_class)
-                    && self.allows(work.concurrency_class)
+                self.deferred_count == 1 && work.concurrency_class.is_write() && self.allows(work.concurrency_class)
             }
             // If writes are waiting, this completed request must be a write, because nothing else could have started.
             InFlightRequest::Done(_) => {
-                self.running_by_class.iter().any(|(class, count)| *count > 0 && is_write_class(*class))
+                self.running_by_class.iter().any(|(class, count)| *count > 0 && class.is_write())
             }
         };
 

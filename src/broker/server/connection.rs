@@ -239,7 +239,7 @@ async fn process_requests<P: RequestPipeline>(
                 permit.touch(last_request_at);
 
                 let request_bytes = frame.len();
-                let class = P::classify(*listener, &frame);
+                let class = RequestConcurrencyClass::for_request(*listener, &frame);
                 if !pipeline.may_begin(class) {
                     let reply = broker.handle_deferred(connection, frame, last_request_at);
                     let is_first = false;

@@ -29,7 +29,7 @@ pub(super) enum RequestConcurrencyClass {
     /// The session's next request ends the long poll, so it must be allowed to begin.
     ShareFetch,
     ShareAcknowledge,
-    /// An offset commit or a heartbeat, if the data directory is in an object store.
+    /// Offset commits are appended in request order, and then share a sync. Heartbeats are interleaved with them.
     Group,
     /// Exclusive: no other request begins while this one is in flight.
     None,
@@ -45,8 +45,15 @@ impl RequestConcurrencyClass {
             Some(ApiKey::Fetch) => RequestConcurrencyClass::Fetch,
             Some(ApiKey::ShareFetch) => RequestConcurrencyClass::ShareFetch,
             Some(ApiKey::ShareAcknowledge) => RequestConcurrencyClass::ShareAcknowledge,
+            Some(ApiKey::OffsetCommit | ApiKey::Heartbeat) => RequestConcurrencyClass::Group,
             _ => RequestConcurrencyClass::None,
         }
+    }
+
+    /// Returns whether requests of this class append to a log, and then wait until their records are stored.
+    #[inline]
+    pub(super) fn is_write(self) -> bool {
+        matches!(self, RequestConcurrencyClass::Produce | RequestConcurrencyClass::Group)
     }
 
     /// Returns whether `next` may start while a request of this class is in flight.
@@ -55,13 +62,12 @@ impl RequestConcurrencyClass {
         match self {
             RequestConcurrencyClass::BetweenNodes
             | RequestConcurrencyClass::Produce
-            | RequestConcurrencyClass::Fetch => next == self,
+            | RequestConcurrencyClass::Fetch
+            | RequestConcurrencyClass::Group => next == self,
             RequestConcurrencyClass::ShareFetch => {
                 matches!(next, RequestConcurrencyClass::ShareFetch | RequestConcurrencyClass::ShareAcknowledge)
             }
-            RequestConcurrencyClass::ShareAcknowledge
-            | RequestConcurrencyClass::Group
-            | RequestConcurrencyClass::None => false,
+            RequestConcurrencyClass::ShareAcknowledge | RequestConcurrencyClass::None => false,
         }
     }
 }
@@ -90,9 +96,8 @@ impl RunningRequest {
         concurrency_class: RequestConcurrencyClass,
         is_first: bool,
     ) -> RunningRequest {
-        // Only produce requests queue in large numbers. The append lock orders them even if polls are skipped.
-        let wake_tracker =
-            (concurrency_class == RequestConcurrencyClass::Produce && !is_first).then(WakeTracker::default);
+        // Only writes queue in large numbers. The append lock orders them even if polls are skipped.
+        let wake_tracker = (concurrency_class.is_write() && !is_first).then(WakeTracker::default);
         RunningRequest { reply, request_bytes, concurrency_class, has_begun: false, wake_tracker }
     }
 
@@ -137,9 +142,6 @@ impl InFlightRequest {
 
 /// A queue of requests in arrival order.
 pub(super) trait RequestPipeline: Default {
-    /// Classifies a request.
-    fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass;
-
     fn is_empty(&self) -> bool;
 
     /// Returns whether another request may be read.
@@ -167,11 +169,6 @@ pub(super) trait RequestPipeline: Default {
 
 /// The pipeline for a broker with a local disk. Few requests are in flight, so a linear scan is cheapest.
 impl RequestPipeline for VecDeque<InFlightRequest> {
-    #[inline]
-    fn classify(listener: Listener, frame: &[u8]) -> RequestConcurrencyClass {
-        RequestConcurrencyClass::for_request(listener, frame)
-    }
-
     #[inline]
     fn is_empty(&self) -> bool {
         VecDeque::is_empty(self)

@@ -61,6 +61,23 @@ def test_partition_directory_without_topic_id_is_quarantined(tmp_path: Path, is_
         assert read(cluster) == [b"new", b"newer"]
 
 
+@pytest.mark.parametrize("victims", [[2], [0, 1, 2]])
+def test_an_empty_partition_without_topic_id_is_not_quarantined(tmp_path: Path, victims: list[int]) -> None:
+    """A power loss discards the topic id of every new partition that has no records yet."""
+    with processes(tmp_path) as cluster, ThreadPoolExecutor(3) as pool:
+        create(cluster, [0, 1, 2])
+        until("every replica exists", lambda: len(list(tmp_path.glob("*/orders-0/partition.metadata"))) == 3)
+        for node in victims:
+            cluster.broker(node).kill()
+            (tmp_path / f"broker-{node}" / "orders-0" / "partition.metadata").write_bytes(b"")
+        list(pool.map(sl.Broker.start, map(cluster.broker, victims)))
+
+        cluster.wait_in_sync("orders")
+        write(cluster, b"first")
+        assert read(cluster) == [b"first"]
+        assert list(tmp_path.glob("*/*-stray")) == []
+
+
 @pytest.mark.parametrize("replicas", [[0], [0, 1, 2]])
 def test_records_stay_if_no_replica_has_a_topic_id(tmp_path: Path, replicas: list[int]) -> None:
     with processes(tmp_path) as cluster, ThreadPoolExecutor(3) as pool:

@@ -14,6 +14,7 @@ from support.disk_faults import flip, verify
 from support.hardware import FaultyHardware
 from support.waiting import until
 
+OFFSET_COMMIT = 8
 VALUES = [b"order-%02d" % number for number in range(20)]
 
 
@@ -38,7 +39,7 @@ def write_until_journaled(producer: sl.Producer, data_dir: Path) -> None:
 
 
 def orders(source: sl.Cluster | sl.DataDir) -> list[bytes]:
-    values = source.topic("orders").scan(value_format="bytes").to_pyarrow()["value"].to_pylist()
+    values = source.topic("orders").scan(value_format="binary").to_pyarrow()["value"].to_pylist()
     return [value for value in values if not value.startswith(b"warm-up")]
 
 
@@ -81,7 +82,7 @@ def error_of(reply: bytes | str) -> int:
 
 
 def is_appended(data_dir: Path, value: bytes) -> bool:
-    return any(value in segment.read_bytes() for segment in data_dir.glob("orders-0/*.log"))
+    return any(value in segment.read_bytes() for segment in data_dir.glob("*/*.log"))
 
 
 def test_a_broker_recovers_journaled_records(after_power_loss: Path, tmp_path: Path) -> None:
@@ -150,7 +151,7 @@ def test_a_record_is_neither_acknowledged_nor_visible_before_its_sync(
 ) -> None:
     value = b"p" * size
     with wire.Connection(journaling.bootstrap_servers) as connection:
-        with hardware.fault("hung", journaling.broker(0).pid):
+        with hardware.fault("hung", journaling.brokers[0].pid):
             connection.send(produce_request(value, acks))
             until("the record is in the page cache", lambda: is_appended(tmp_path / "data", value))
             assert orders(journaling) == []
@@ -165,13 +166,20 @@ def test_a_record_is_neither_acknowledged_nor_visible_before_its_sync(
 def test_a_failed_sync_acknowledges_nothing(
     journaling: sl.Cluster, hardware: FaultyHardware, acks: int, size: int
 ) -> None:
-    broker = journaling.broker(0)
+    [broker] = journaling.brokers
     with hardware.fault("failing", broker.pid):
-        reply = wire.ask(journaling.bootstrap_servers, produce_request(b"p" * size, acks))
-        assert reply == "closed" or error_of(reply) != 0
-        broker.wait_down()
+        assert error_of(wire.ask(journaling.bootstrap_servers, produce_request(b"p" * size, acks))) != 0
 
-    assert "Input/output error" in (broker.reason or "")
+    # A second fsync would succeed, although the kernel may have discarded the record.
+    assert error_of(wire.ask(journaling.bootstrap_servers, produce_request(b"rejected", acks))) != 0
+    assert orders(journaling) == []
+    until("the failure is logged", lambda: any("could not sync a log" in line for line in broker.log))
+
+    broker.kill()
+    broker.start()
+    with journaling.producer() as producer:
+        producer.send("orders", b"accepted").result()
+    assert orders(journaling)[-1] == b"accepted"
 
 
 def test_a_topic_with_write_caching_does_not_wait_for_the_disk(
@@ -181,7 +189,7 @@ def test_a_topic_with_write_caching_does_not_wait_for_the_disk(
     request = produce_request(b"cached", -1, "metrics")
     until("the first segment exists", lambda: error_of(wire.ask(journaling.bootstrap_servers, request)) == 0)
 
-    with hardware.fault("hung", journaling.broker(0).pid):
+    with hardware.fault("hung", journaling.brokers[0].pid):
         assert error_of(wire.ask(journaling.bootstrap_servers, request)) == 0
 
 
@@ -190,6 +198,25 @@ def test_a_temporary_cluster_does_not_wait_for_the_disk(hardware: FaultyHardware
         cluster.create_topic("orders", 1)
         producer.send("orders", VALUES[0]).result()
 
-        with hardware.fault("hung", cluster.broker(0).pid):
+        with hardware.fault("hung", cluster.brokers[0].pid):
             producer.send("orders", VALUES[1]).result()
             assert orders(cluster) == VALUES[:2]
+
+
+def test_asynchronous_commits_share_a_sync(journaling: sl.Cluster, hardware: FaultyHardware, tmp_path: Path) -> None:
+    """Otherwise a consumer that commits every message would be limited to one message per disk flush."""
+    journaling.admin().alter_offsets("billing", {("orders", 0): 0})
+
+    def commit_request(offset: int) -> bytes:
+        group = wire.string("billing") + wire.i32(-1) + wire.string("") + wire.i64(-1)
+        partition = wire.i32(0) + wire.i64(offset) + wire.string(f"commit-{offset}")
+        return wire.request(OFFSET_COMMIT, 2, group + wire.array([wire.string("orders") + wire.array([partition])]))
+
+    with wire.Connection(journaling.bootstrap_servers) as connection:
+        with hardware.fault("hung", journaling.brokers[0].pid):
+            connection.send(*map(commit_request, range(50)))
+            until("the last commit is appended", lambda: is_appended(tmp_path / "data", b"commit-49"))
+            assert connection.read(seconds=0.2) == "silence"
+        assert [connection.read()[-2:] for _ in range(50)] == [wire.i16(0)] * 50
+
+    assert journaling.admin().committed_offsets("billing")["orders", 0].offset == 49

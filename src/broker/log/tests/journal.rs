@@ -110,6 +110,22 @@ fn a_large_append_is_written_once() {
 }
 
 #[test]
+fn a_full_journal_leaves_appends_to_their_segments_until_the_next_file_is_ready() {
+    let fs = MemoryFs::new();
+    let (dir, mut logs) = start(&fs, 1);
+    let value = "x".repeat(600);
+    journal(&dir, &mut logs, &value).unwrap();
+
+    logs[0].append_as_leader(batch(&[&value]), 0, NOW).unwrap();
+    assert!(matches!(dir.journal().begin_round().add(&logs[0]), RoundEntry::NeedsSync));
+    sync(&mut logs[0]).unwrap();
+
+    prepare(&dir).unwrap();
+    journal(&dir, &mut logs, &value).unwrap();
+    assert_eq!(recovered_values(&lose_unsynced_data(&fs)).len(), 5);
+}
+
+#[test]
 fn a_failed_round_stores_nothing_and_its_file_is_never_written_again() {
     // The round's operations are the append, the write and the sync.
     for skipped in [1, 2] {
