@@ -25,8 +25,9 @@ use super::log::Log;
 use super::partition_metadata;
 use super::segment::{self, Segment};
 
-/// The most bytes of one log that a round copies into the journal.
-const MAX_JOURNALED_BYTES: u64 = 256 << 10;
+/// The most bytes of one log that a round copies into the journal. On a volume with 125 MB/s and 3,000 IOPS, writing
+/// this much twice takes as long as the three operations of a segment's sync.
+const MAX_JOURNALED_BYTES: u64 = 64 << 10;
 /// Earlier releases only remove files whose names they know, so a key's file is named like a removed segment.
 const KEY_SUFFIX: &str = ".log.part.deleted";
 
