@@ -23,7 +23,6 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 from clusters import SYSTEMS, running
 from confluent_kafka.admin import AdminClient
 from process import cpu_seconds, jit_seconds
-from readme import update_readme
 from report import RUNS, Figures, Runs, cell, collected, publish, shown, table, times
 
 from support.topics import at, create
@@ -47,7 +46,6 @@ class Workload:
 
 
 WORKLOADS = {
-    "16 KB batches": Workload(10, 10, batch_records=150, requests_in_flight=5),
     "16 KB batches, read once": Workload(10, 10, consumers=10, batch_records=150, requests_in_flight=5),
     "16 KB batches, 1 producer, 100 consumers": Workload(1, 1, consumers=100, batch_records=150),
     "Single records, 1 producer": Workload(1, 1),
@@ -207,7 +205,7 @@ def main() -> None:
     parser.add_argument("--peers", default=",".join(PEERS), help="the systems to measure, separated by commas")
     parser.add_argument("--only", default="", metavar="REGEX", help="measure only the workloads with matching names")
     parser.add_argument("--seconds", type=float, default=2, help="the length of a window")
-    parser.add_argument("--write", action="store_true", help="write the tables into the benchmarks page and README")
+    parser.add_argument("--write", action="store_true", help="write the tables into the benchmarks page")
     options = parser.parse_args()
 
     peers = options.peers.split(",")
@@ -237,8 +235,6 @@ def main() -> None:
                     results[peer] = measure_brokers(generator, workloads, peer, {}, replicated=mark == "replicated")
             tables = [rate_table(TITLES[mark], names, results), cost_table(TITLES[mark], results)]
             publish(f"capacity-{mark}", *tables, write=options.write)
-    if options.write:
-        update_readme()
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Builds README's performance table from the benchmark pages. As a script, it prints the table."""
+"""Builds README's performance tables from the benchmark pages. As a script, it prints them."""
 
 import statistics
 from collections import defaultdict
@@ -6,15 +6,20 @@ from collections import defaultdict
 from report import ROOT, published_rows, published_section, shown, table, with_section
 
 CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
-CAPACITY_MARKS = ("capacity-single", "capacity-replicated")
-CAPACITY_WORKLOAD = "16 KB batches"
+#: The label, section and workload of each row of the first table.
+DURABILITY_ROWS = [
+    ("One broker, 1 MB batches", "durability-single", "Batches of 1 MB"),
+    ("One broker, 1,000 producers of single records", "durability-single", "1,000 producers"),
+    ("One broker, one producer that waits for each record", "durability-single", "1 producer"),
+    ("Three replicas, 16 KB batches", "durability-replicated", "Batches of 16 KB"),
+]
 FAILOVER_FAULTS = ("Killed", "Unplugged", "Hung disk")
 REPLAY_VOLUME = "125 MB/s volume"
 
 STARTUP = "docs/development/failover-benchmarks.md#startup-and-recovery"
 FAILOVER = "docs/development/failover-benchmarks.md#failover"
 SLOW_NODES = "docs/development/failover-benchmarks.md#slow-nodes"
-CAPACITY = "docs/development/benchmarks.md#capacity"
+DURABILITY = "docs/development/benchmarks.md#durability"
 REPLAY = "docs/development/benchmarks.md#replay-from-a-slow-disk"
 THROUGHPUT = "docs/development/benchmarks.md#throughput-and-cpu-per-record"
 
@@ -22,11 +27,6 @@ THROUGHPUT = "docs/development/benchmarks.md#throughput-and-cpu-per-record"
 def median(cell: str) -> str:
     """Return a published figure without its range."""
     return cell.partition(" (")[0]
-
-
-def millions(cell: str) -> str:
-    """Return a published rate in millions, without its range."""
-    return shown(float(median(cell).replace(",", "")) / 1e6)
 
 
 def startup_row() -> list[str]:
@@ -59,18 +59,15 @@ def slow_node_row() -> list[str] | None:
     return [f"[Median write latency with a slow follower / leader (s)]({SLOW_NODES})", *cells]
 
 
-def capacity_row() -> list[str] | None:
-    """Return each system's records per second on one broker and with three replicas, if they are published."""
-    rates = []
-    for mark in CAPACITY_MARKS:
-        for workload, kafka, ours, *_ in published_rows(mark):
-            if workload == CAPACITY_WORKLOAD:
-                rates.append([millions(kafka), millions(ours)])
-    if len(rates) < len(CAPACITY_MARKS):
-        return None
+def durability_table() -> str:
+    """Return the throughput of Kafka, of Kafka with fsync and of Strandline."""
+    rows = []
+    for label, mark, workload in DURABILITY_ROWS:
+        [rates] = (row[1:4] for row in published_rows(mark) if row[0] == workload)
+        rows.append([label, *(shown(float(rate.replace(",", "")) / 1000) for rate in rates)])
 
-    cells = map(" / ".join, zip(*rates, strict=True))
-    return [f"[Million 100-byte records/s: one broker / three replicas]({CAPACITY})", *cells]
+    title = f"[Thousand 100-byte records/s]({DURABILITY})"
+    return table([title, "Apache Kafka 4.4.0, no fsync", "Kafka with fsync", "Strandline, with fsync"], rows)
 
 
 def replay_row() -> list[str]:
@@ -94,7 +91,14 @@ def cpu_row() -> list[str]:
 def sources() -> str:
     """Return one line that names each machine on which the table's figures were measured, with its commits."""
     commits_by_machine = defaultdict(set)
-    for mark in (*CAPACITY_MARKS, *CPU_TITLES, "replay", "failover", "failover-slow", "startup"):
+    for mark in (
+        *(mark for _, mark, _ in DURABILITY_ROWS),
+        *CPU_TITLES,
+        "replay",
+        "failover",
+        "failover-slow",
+        "startup",
+    ):
         if section := published_section(mark):
             machine, _, commit = section[-1].strip("*").rpartition(", commit ")
             commits_by_machine[machine].add(commit)
@@ -107,10 +111,10 @@ def sources() -> str:
 
 
 def summary() -> str:
-    """Return the table, followed by the hardware and commit of its sources."""
-    rows = [capacity_row(), cpu_row(), replay_row(), failover_row(), slow_node_row(), startup_row()]
+    """Return the tables, followed by the hardware and commit of their sources."""
+    rows = [cpu_row(), replay_row(), failover_row(), slow_node_row(), startup_row()]
     heads = [text.strip() for text in published_section("startup")[0][1:-1].split("|")]
-    return "\n\n".join([table(heads, filter(None, rows)), sources()])
+    return "\n\n".join([durability_table(), table(heads, filter(None, rows)), sources()])
 
 
 def update_readme() -> None:
