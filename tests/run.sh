@@ -20,6 +20,7 @@ SIMULATION_MODULES=(
   tests::crash::
   tests::mistakes::
   tests::model::
+  tests::power_loss::
   tests::property::
   tests::simulation::
   tests::slow::

@@ -576,6 +576,7 @@ impl Log {
     /// Applies a written batch to the producer state, and indexes the transaction if the batch aborts one.
     fn update_producer_state(&mut self, batch: &PreparedBatch, now: Timestamp) -> Result<(), StorageError> {
         if let Some(producer) = batch.producer.filter(|producer| producer.is_transactional) {
+            self.transactional_end = batch.last_offset + 1;
             self.verifications.appended(producer.producer_id, producer.epoch, batch.marker.is_some());
         }
 

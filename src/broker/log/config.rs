@@ -49,6 +49,9 @@ pub struct LogConfig {
     pub compression: Option<Compression>,
     /// `write.caching`: records may be acknowledged before they are stored.
     pub write_caching: bool,
+    /// Whether `write_caching` also applies to transactions, because their coordinator caches its log too. A coordinator
+    /// that has durably ended a transaction would never replace its lost records or markers.
+    pub caches_transactions: bool,
     /// `flush.messages`: with `write_caching`, acknowledgements wait once this many records are unstored.
     pub flush_messages: i64,
     /// `flush.ms`: with `write_caching`, how long a record may remain unstored.
@@ -118,6 +121,7 @@ impl Default for LogConfig {
             timestamp_after_max_ms: 60 * 60 * 1000,
             compression: None,
             write_caching: true,
+            caches_transactions: true,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
             file_delete_delay_ms: 60_000,

@@ -109,11 +109,12 @@ impl Log {
     }
 
     /// Returns the offset before which this replica may acknowledge records. With `write.caching`, it is the log end
-    /// offset until `flush.messages` records are unstored. Otherwise, it is the stored end.
+    /// offset, unless `flush.messages` records or a durable transaction are unstored. Otherwise, it is the stored end.
     pub fn committable_end(&self) -> Offset {
-        let unstored_count = self.log_end - self.stored_end;
-        let may_cache = self.config.write_caching && unstored_count < self.config.flush_messages && !self.is_remote;
-        if may_cache { self.log_end } else { self.stored_end }
+        let config = &self.config;
+        let is_sync_due = self.log_end - self.stored_end >= config.flush_messages
+            || (self.stored_end < self.transactional_end && !config.caches_transactions);
+        if config.write_caching && !is_sync_due && !self.is_remote { self.log_end } else { self.stored_end }
     }
 
     /// Returns whether the log has unstored records that it can still store.

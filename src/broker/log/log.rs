@@ -57,6 +57,8 @@ pub struct Log {
     pub(super) recovery_point: Offset,
     /// Everything before this offset survives a power loss ([`durability`](super::durability)).
     pub(super) stored_end: Offset,
+    /// No transactional batch or marker follows this offset.
+    pub(super) transactional_end: Offset,
     pub(super) journal_link: Option<JournalLink>,
     /// Whether the log is in an object store, where only an upload stores records.
     pub(super) is_remote: bool,

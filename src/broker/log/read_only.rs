@@ -314,7 +314,8 @@ impl ReadOnlyLogLoader<'_> {
         }
         log_start = log_start.min(log_end);
 
-        let notes = &mut self.report.notes;
+        // A power loss routinely tears the newest snapshots and transaction indexes, which the batches replace.
+        let notes = if self.was_clean { &mut self.report.notes } else { &mut Vec::new() };
         let missing_snapshot = if self.was_clean && self.manifest.is_empty() {
             MissingSnapshot::NoProducers
         } else {

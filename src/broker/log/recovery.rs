@@ -136,6 +136,7 @@ impl LogLoader {
         // A log with a manifest always writes a producer snapshot on close, so a missing snapshot must have been lost.
         let missing_snapshot =
             if clean && self.manifest.is_empty() { MissingSnapshot::NoProducers } else { MissingSnapshot::ReplayLog };
+        let mut notes = Vec::new();
         let RecoveredProducers { states: mut producers, aborted_txns: mut aborted, snapshot_at, .. } = load_producers(
             &self.options.file_cache,
             &dir,
@@ -143,8 +144,12 @@ impl LogLoader {
             log_end,
             missing_snapshot,
             checkpoint,
-            &mut self.report.notes,
+            &mut notes,
         )?;
+        // A power loss routinely tears the newest snapshots and transaction indexes, which the batches replace.
+        if clean {
+            self.report.notes.append(&mut notes);
+        }
 
         if repair_aborted(&self.options.file_cache, &dir, &segments, &self.manifest, &mut aborted)? {
             write_transaction_indexes(&self.options.file_cache, &dir, &segments, &aborted)?;
@@ -238,6 +243,7 @@ impl LogLoader {
             copied_to: 0,
             recovery_point,
             stored_end: recovery_point,
+            transactional_end: log_end,
             journal_link: None,
             is_remote,
             // After an unclean shutdown, earlier removals and truncations may still be unsynced.

@@ -240,6 +240,7 @@ impl Log {
         self.truncation_count += 1;
         self.recovery_point = self.recovery_point.min(offset);
         self.stored_end = self.stored_end.min(offset);
+        self.transactional_end = self.transactional_end.min(offset);
         self.copied_to = self.copied_to.min(offset);
         self.cleaned_to = self.cleaned_to.clamp(self.local_log_start.min(offset), offset);
         self.manifest.synced_tail.take_if(|tail| tail.end_offset > offset || tail.base_offset >= offset);

@@ -108,6 +108,16 @@ def test_a_copy_of_a_crashed_directory_contains_the_journaled_records(after_powe
         assert orders(cluster) == VALUES
 
 
+def test_a_torn_producer_snapshot_is_not_reported_as_damage(after_power_loss: Path) -> None:
+    (after_power_loss / "orders-0" / f"{1:020}.snapshot").touch()
+
+    report = verify(after_power_loss)
+    assert "producer snapshot" not in report.stdout + report.stderr
+    with sl.Cluster(after_power_loss, isolation="process") as cluster:
+        assert orders(cluster) == VALUES
+        assert not any("producer snapshot" in line for line in cluster.brokers[0].log)
+
+
 def test_a_damaged_journal_is_reported_and_kept(after_power_loss: Path) -> None:
     journal = journal_with(after_power_loss, VALUES[7])
     assert journal is not None
@@ -191,6 +201,22 @@ def test_a_topic_with_write_caching_does_not_wait_for_the_disk(
 
     with hardware.fault("hung", journaling.brokers[0].pid):
         assert error_of(wire.ask(journaling.bootstrap_servers, request)) == 0
+
+
+def test_a_transaction_is_synced_even_on_a_topic_with_write_caching(
+    journaling: sl.Cluster, hardware: FaultyHardware, tmp_path: Path
+) -> None:
+    """The coordinator's log is durable, so it would never replace a lost record or marker."""
+    journaling.create_topic("ledger", 1, config={"write.caching": True})
+    with journaling.producer(transactional_id="teller", compression_type="none") as producer, producer.transaction():
+        producer.send("ledger", b"debit").result()
+
+        with hardware.fault("hung", journaling.brokers[0].pid):
+            delivery = producer.send("ledger", b"credit")
+            until("the record is in the page cache", lambda: is_appended(tmp_path / "data", b"credit"))
+            with pytest.raises(TimeoutError):
+                delivery.result(timeout=0.2)
+        assert delivery.result().offset == 1
 
 
 def test_a_temporary_cluster_does_not_wait_for_the_disk(hardware: FaultyHardware) -> None:

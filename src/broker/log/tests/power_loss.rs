@@ -281,16 +281,22 @@ fn check_records(found: &Records, before: &Snapshot, after: &Snapshot, index: us
 
 #[test]
 fn a_power_loss_loses_no_stored_record_and_restores_no_truncated_one() {
+    let seeds = strandline_common::soak::seed_range("STRANDLINE_SEEDS", 8);
     let mut stats = RunStats::default();
-    for seed in strandline_common::soak::seed_range("STRANDLINE_SEEDS", 8) {
+
+    // A short run continues until every kind of event has occurred several times.
+    for seed in seeds.start..seeds.end + 30 {
         println!("seed {seed}");
         let mut world = World::new(seed, stats);
         (0..STEPS).for_each(|_| world.step());
         world.check_power_losses();
         stats = world.stats;
-    }
 
-    let RunStats { journaled, preparations, truncations, compactions, expiries, restarts } = stats;
-    let counts = [journaled, preparations, truncations, compactions, expiries, restarts];
-    assert!(counts.into_iter().all(|count| count >= 5), "an event is too rare: {stats:?}");
+        let RunStats { journaled, preparations, truncations, compactions, expiries, restarts } = stats;
+        let counts = [journaled, preparations, truncations, compactions, expiries, restarts];
+        if seed + 1 >= seeds.end && counts.into_iter().all(|count| count >= 5) {
+            return;
+        }
+    }
+    panic!("an event is too rare: {stats:?}");
 }
