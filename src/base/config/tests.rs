@@ -76,7 +76,7 @@ fn topic_has_36_kafka_keys_and_synonyms_are_broker_keys() {
     let is_hidden = |def: &&KeyDef| {
         def.name == restored || crate::mirror::is_own_key(def.name) || def.name.starts_with("confluent.")
     };
-    let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || is_hidden(def);
+    let own = |def: &&KeyDef| def.name.starts_with("iceberg.") || def.name == "write.caching" || is_hidden(def);
     assert_eq!(all(ConfigScope::Topic).filter(|def| !own(def)).count(), 36);
     for def in all(ConfigScope::Topic).filter(|def| !is_hidden(def)) {
         for synonym in def.synonyms {
@@ -299,8 +299,8 @@ fn describe_reports_source_and_synonyms() {
             (broker_key, "1048588", 5)
         ]
     );
-    // Kafka's 36 keys, plus four for Iceberg tables.
-    assert_eq!(topic.describe_all().len(), 36 + 4);
+    // Kafka's 36 keys, `write.caching`, and four for Iceberg tables.
+    assert_eq!(topic.describe_all().len(), 36 + 1 + 4);
     assert!(topic.describe("nothing").is_none());
 }
 

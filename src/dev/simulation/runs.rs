@@ -188,10 +188,10 @@ fn follower_rejecting_batch_spanning_log_start_never_catches_up() {
 
 #[test]
 fn follower_fetching_before_storing_loses_acknowledged_records() {
-    some_seed_notices(InjectedBug::FetchesBeforeStoring, 0);
+    some_seed_notices(InjectedBug::FetchesBeforeStoring, 13);
 }
 
 #[test]
 fn leader_committing_before_storing_loses_acknowledged_records() {
-    some_seed_notices(InjectedBug::CommitsBeforeStoring, 0);
+    some_seed_notices(InjectedBug::CommitsBeforeStoring, 6);
 }
