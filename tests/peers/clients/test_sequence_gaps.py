@@ -12,7 +12,7 @@ from support.brokers import JAVA, java_command, read_line
 
 @pytest.mark.peer
 def test_java_with_three_retries_recovers_from_a_permanent_gap(tmp_path: Path) -> None:
-    with sl.Cluster(tmp_path, isolation="process") as cluster:
+    with sl.Cluster(tmp_path, isolation="process", log_write_caching=True) as cluster:
         cluster.create_topic("known")
         cluster.create_topic("unknown")
         command = [*java_command(str(JAVA / "FewRetries.java")), cluster.bootstrap_servers]

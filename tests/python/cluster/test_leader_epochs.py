@@ -25,7 +25,7 @@ def read(consumer: ck.Consumer, last: str) -> dict[str, int | None]:
 
 
 def test_consumer_detects_log_truncation_after_single_broker_crash(tmp_path: Path) -> None:
-    with sl.Cluster(tmp_path) as cluster:
+    with sl.Cluster(tmp_path, log_write_caching=True) as cluster:
         [broker] = cluster.brokers
         cluster.create_topic("readings", 1)
         write(cluster, "safe", 5)

@@ -54,7 +54,7 @@ def deliver(kind: jobs.Kind, cluster: sl.Cluster, numbers: Iterable[int]) -> lis
 
 @dataclass
 class Host:
-    """A single broker that can lose power."""
+    """A single broker that caches writes, and can lose power."""
 
     cluster: sl.Cluster
     data_dir: Path
@@ -82,7 +82,7 @@ class Host:
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[Host]:
     """A broker whose topic "in" contains the numbers 0 and 1."""
-    with sl.Cluster(tmp_path / "data") as cluster:
+    with sl.Cluster(tmp_path / "data", log_write_caching=True) as cluster:
         cluster.create_topic("in", num_partitions=2)
         send(cluster, [0, 1])
         yield Host(cluster, tmp_path / "data")

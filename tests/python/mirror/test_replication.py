@@ -183,7 +183,7 @@ def test_topic_with_mismatched_source_fails_while_others_continue(old: sl.Cluste
 
 def test_mirror_fails_if_single_broker_source_lost_copied_records(new: sl.Cluster, tmp_path: Path) -> None:
     segment = tmp_path / "orders-0" / f"{0:020}.log"
-    with sl.Cluster(tmp_path) as old:
+    with sl.Cluster(tmp_path, log_write_caching=True) as old:
         send(old, "orders", "ab")
         size = segment.stat().st_size
         send(old, "orders", "cd")

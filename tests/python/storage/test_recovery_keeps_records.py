@@ -29,7 +29,7 @@ def corrupt(data_dir: Path, offset: int) -> Path:
 
 
 def test_small_log_is_fsynced_after_a_time_limit(tmp_path: Path) -> None:
-    with sl.Cluster(tmp_path, clock="manual") as cluster:
+    with sl.Cluster(tmp_path, clock="manual", log_write_caching=True) as cluster:
         fill(cluster)
         for _ in range(3):
             cluster.clock.advance("61s")
@@ -42,7 +42,7 @@ def test_small_log_is_fsynced_after_a_time_limit(tmp_path: Path) -> None:
 
 
 def test_an_unsynced_tail_is_reported_and_set_aside(tmp_path: Path) -> None:
-    with sl.Cluster(tmp_path) as cluster:
+    with sl.Cluster(tmp_path, log_write_caching=True) as cluster:
         fill(cluster)
         cluster.brokers[0].kill()
     segment = corrupt(tmp_path, 3)
