@@ -85,10 +85,14 @@ impl ReplicaManager {
         self.shared_state.draining.is_active.load(Ordering::Acquire)
     }
 
-    /// Returns whether a write keeps a partition that this broker leads locked for `time`. Blocks for that long.
+    /// Returns whether a partition that this broker leads waits for the disk: it has records to store, or a write keeps
+    /// it locked for `time`. Blocks for that long.
     pub fn has_blocked_leader(&self, time: Duration) -> bool {
-        let is_blocked = |partition: &Partition| partition.is_leader() && partition.inner.try_lock_for(time).is_none();
-        in_place(|| self.all_open().iter().any(|partition| is_blocked(partition)))
+        let is_blocked = |partition: &Partition| {
+            let inner = partition.inner.try_lock_for(time);
+            inner.is_none_or(|inner| inner.log.committable_end() < inner.log.log_end_offset())
+        };
+        in_place(|| self.all_open().iter().any(|partition| partition.is_leader() && is_blocked(partition)))
     }
 
     /// Returns whether a partition that has another replica rejects producers in this leader epoch.

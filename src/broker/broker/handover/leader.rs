@@ -15,8 +15,8 @@ use strandline_replica::DrainEpochs;
 
 use crate::partitions::LocalPartitions;
 
-/// How long a broker with a stuck write waits for a locked partition. The lock also blocks the fetches of its followers,
-/// so no drain can complete, and the broker hands over regardless.
+/// How long a broker with a stuck write waits for a locked partition. Neither a locked partition nor one with unstored
+/// records can complete its drain, so the broker then hands over regardless.
 const STUCK_APPEND_TIMEOUT: Duration = Duration::from_millis(40);
 /// How long a stopping broker drains.
 const SHUTDOWN_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);

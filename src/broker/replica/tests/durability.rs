@@ -71,6 +71,16 @@ async fn the_high_watermark_waits_until_every_in_sync_replica_has_stored_a_recor
 }
 
 #[test]
+fn a_leader_with_unstored_records_is_blocked_by_its_disk() {
+    let (manager, partition) = start_alone(&MemoryFs::new(), ManualClock::new(NOW), durable());
+    append(&partition, "EWR");
+    assert!(manager.has_blocked_leader(Duration::ZERO));
+
+    store_all(&manager);
+    assert!(!manager.has_blocked_leader(Duration::ZERO));
+}
+
+#[test]
 fn a_failed_sync_acknowledges_nothing_and_ends_the_wait() {
     let fs = MemoryFs::new();
     let (manager, partition) = start_alone(&fs, ManualClock::new(NOW), durable());
