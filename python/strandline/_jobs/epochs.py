@@ -107,7 +107,7 @@ class LeaderEpochs:
             read = self._last_read[partition]
             if partition in epoch_ends:
                 epoch, end = epoch_ends[partition]
-                # If the log lacks the whole epoch, an earlier one may extend into its offsets.
+                # If the whole epoch is missing, an earlier one may extend into its offsets.
                 lost_from = end if epoch == read.epoch else min(end, read.start)
             elif leader_epoch < read.epoch:
                 lost_from = read.start
