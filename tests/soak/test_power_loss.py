@@ -14,7 +14,7 @@ import pytest
 
 import strandline as sl
 
-pytestmark = [pytest.mark.long, pytest.mark.soak]
+pytestmark = [pytest.mark.peer, pytest.mark.long]
 
 PARTITIONS = 8
 CUTS = 10

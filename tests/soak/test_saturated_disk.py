@@ -20,7 +20,7 @@ import strandline as sl
 from support import ROOT
 from support.nodes import Nodes
 
-pytestmark = [pytest.mark.long, pytest.mark.alone]
+pytestmark = [pytest.mark.peer, pytest.mark.long, pytest.mark.alone]
 
 DURATION_SECONDS = 1800
 
