@@ -42,7 +42,7 @@ pub(super) fn load_producers(
     log_end: Offset,
     missing_snapshot: MissingSnapshot,
     checkpoint: Option<SegmentCheckpoint>,
-    notes: &mut Vec<String>,
+    notes: &mut ProducerFileNotes,
 ) -> Result<RecoveredProducers, StorageError> {
     let recovered = find_producers_from(file_cache, dir, segments, log_end, missing_snapshot, checkpoint, notes)?;
     for path in &recovered.unusable_files {
@@ -86,9 +86,15 @@ pub(super) fn repair_aborted(
     // A transaction that is aborted in the replayed segments may have begun before them, so the replay starts from
     // the producer state at `replay_from`.
     let leading_segments = &segments[..=first_index];
-    let mut states =
-        find_producers(file_cache, dir, leading_segments, replay_from, MissingSnapshot::ReplayLog, &mut Vec::new())?
-            .states;
+    let mut states = find_producers(
+        file_cache,
+        dir,
+        leading_segments,
+        replay_from,
+        MissingSnapshot::ReplayLog,
+        &mut ProducerFileNotes::default(),
+    )?
+    .states;
 
     let mut rebuilt = Vec::new();
     if first_index > 0 {
@@ -139,6 +145,24 @@ pub(super) struct RecoveredProducers {
     unusable_files: Vec<PathBuf>,
 }
 
+/// A message for each corrupt snapshot or transaction index.
+#[derive(Debug, Default)]
+pub(super) struct ProducerFileNotes {
+    malformed_files: Vec<String>,
+    inconsistent_files: Vec<String>,
+}
+
+impl ProducerFileNotes {
+    /// Returns the messages that a crash does not explain. A power loss routinely tears the newest files, which the
+    /// batches then replace.
+    pub(super) fn unexplained(mut self, was_clean: bool) -> Vec<String> {
+        if was_clean {
+            self.inconsistent_files.append(&mut self.malformed_files);
+        }
+        self.inconsistent_files
+    }
+}
+
 /// The producer state after all batches before `offset`.
 struct SavedProducers {
     offset: Offset,
@@ -160,7 +184,7 @@ pub(super) fn find_producers(
     segments: &[Arc<Segment>],
     log_end: Offset,
     missing_snapshot: MissingSnapshot,
-    notes: &mut Vec<String>,
+    notes: &mut ProducerFileNotes,
 ) -> Result<RecoveredProducers, StorageError> {
     find_producers_from(file_cache, dir, segments, log_end, missing_snapshot, None, notes)
 }
@@ -173,7 +197,7 @@ fn find_producers_from(
     log_end: Offset,
     missing_snapshot: MissingSnapshot,
     checkpoint: Option<SegmentCheckpoint>,
-    notes: &mut Vec<String>,
+    notes: &mut ProducerFileNotes,
 ) -> Result<RecoveredProducers, StorageError> {
     let dir_entries = file_cache.fs().list(dir).map_err(StorageError::io("listing", dir))?;
     let snapshot_offsets = dir_entries.iter().filter_map(|entry| producer_snapshot::offset_of(&entry.name)).collect();
@@ -214,7 +238,7 @@ fn find_newest_snapshot(
     segments: &[Arc<Segment>],
     log_end: Offset,
     mut snapshot_offsets: Vec<Offset>,
-    notes: &mut Vec<String>,
+    notes: &mut ProducerFileNotes,
 ) -> Result<SnapshotSearch, StorageError> {
     snapshot_offsets.sort_unstable();
 
@@ -238,19 +262,21 @@ fn read_snapshot(
     file_cache: &FileCache,
     dir: &Path,
     offset: Offset,
-    notes: &mut Vec<String>,
+    notes: &mut ProducerFileNotes,
 ) -> Result<Option<ProducerStates>, StorageError> {
     let fs = file_cache.fs().as_ref();
     let path = producer_snapshot::path(dir, offset);
     let bytes = read_file(fs, &path, producer_snapshot::MAX_LEN).map_err(StorageError::io("reading", &path))?;
 
-    let damage = match producer_snapshot::decode(&bytes.unwrap_or_default()) {
+    match producer_snapshot::decode(&bytes.unwrap_or_default()) {
         Ok(states) if states.end() <= offset => return Ok(Some(states)),
         // An open transaction beyond the snapshot's offset could put the last stable offset past the end of the log.
-        Ok(states) => FileCorruption(format!("it has offset {}, which is after its own", states.end() - 1)),
-        Err(damage) => damage,
-    };
-    notes.push(format!("{}: {damage}; ignored", path.display()));
+        Ok(states) => {
+            let damage = FileCorruption(format!("it has offset {}, which is after its own", states.end() - 1));
+            notes.inconsistent_files.push(format!("{}: {damage}; ignored", path.display()));
+        }
+        Err(damage) => notes.malformed_files.push(format!("{}: {damage}; ignored", path.display())),
+    }
     Ok(None)
 }
 
@@ -259,13 +285,15 @@ fn read_transaction_indexes(
     file_cache: &FileCache,
     dir: &Path,
     segments: &[Arc<Segment>],
-    notes: &mut Vec<String>,
+    notes: &mut ProducerFileNotes,
 ) -> Result<Vec<AbortedTxn>, StorageError> {
     let mut indexed: Vec<AbortedTxn> = Vec::new();
     for segment in segments {
         match transaction_index::load(file_cache, dir, segment.base_offset()) {
             Ok(entries) => indexed.extend(entries),
-            Err(StorageError::Damaged { path, damage }) => notes.push(format!("{}: {damage}", path.display())),
+            Err(StorageError::Damaged { path, damage }) => {
+                notes.malformed_files.push(format!("{}: {damage}", path.display()))
+            }
             Err(error) => return Err(error),
         }
     }

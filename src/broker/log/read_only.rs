@@ -40,7 +40,7 @@ use super::log::{LogReadSnapshot, LogReader, SharedLogState};
 use super::manifest::{LogManifest, ManifestEntry, SegmentScan};
 use super::meta_properties::MetaProperties;
 use super::order::OffsetOrderValidator;
-use super::producer_recovery::{MissingSnapshot, find_producers, repair_aborted};
+use super::producer_recovery::{MissingSnapshot, ProducerFileNotes, find_producers, repair_aborted};
 use super::recovery::{SegmentCheckResult, base_of, check_in_order, swapped_range};
 use super::segment::{self, LOG, Segment, SegmentConfig};
 use super::{journal, set_aside, time_bounds};
@@ -314,14 +314,15 @@ impl ReadOnlyLogLoader<'_> {
         }
         log_start = log_start.min(log_end);
 
-        // A power loss routinely tears the newest snapshots and transaction indexes, which the batches replace.
-        let notes = if self.was_clean { &mut self.report.notes } else { &mut Vec::new() };
+        let mut notes = ProducerFileNotes::default();
         let missing_snapshot = if self.was_clean && self.manifest.is_empty() {
             MissingSnapshot::NoProducers
         } else {
             MissingSnapshot::ReplayLog
         };
-        let mut producers = find_producers(self.file_cache, &self.dir, &segments, log_end, missing_snapshot, notes)?;
+        let mut producers =
+            find_producers(self.file_cache, &self.dir, &segments, log_end, missing_snapshot, &mut notes)?;
+        self.report.notes.extend(notes.unexplained(self.was_clean));
         repair_aborted(self.file_cache, &self.dir, &segments, &self.manifest, &mut producers.aborted_txns)?;
 
         time_bounds::file::load(self.file_cache.fs().as_ref(), &self.dir, &segments);

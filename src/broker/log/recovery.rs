@@ -37,7 +37,7 @@ use super::manifest::{self, LogManifest, SegmentScan};
 use super::order::OffsetOrderValidator;
 use super::pending_deletions::PendingDeletions;
 use super::producer_recovery::{
-    MissingSnapshot, RecoveredProducers, load_producers, repair_aborted, write_transaction_indexes,
+    MissingSnapshot, ProducerFileNotes, RecoveredProducers, load_producers, repair_aborted, write_transaction_indexes,
 };
 use super::producer_snapshot;
 use super::producer_state::{GapRetryWindow, ProducerStates};
@@ -136,7 +136,7 @@ impl LogLoader {
         // A log with a manifest always writes a producer snapshot on close, so a missing snapshot must have been lost.
         let missing_snapshot =
             if clean && self.manifest.is_empty() { MissingSnapshot::NoProducers } else { MissingSnapshot::ReplayLog };
-        let mut notes = Vec::new();
+        let mut notes = ProducerFileNotes::default();
         let RecoveredProducers { states: mut producers, aborted_txns: mut aborted, snapshot_at, .. } = load_producers(
             &self.options.file_cache,
             &dir,
@@ -146,10 +146,7 @@ impl LogLoader {
             checkpoint,
             &mut notes,
         )?;
-        // A power loss routinely tears the newest snapshots and transaction indexes, which the batches replace.
-        if clean {
-            self.report.notes.append(&mut notes);
-        }
+        self.report.notes.extend(notes.unexplained(clean));
 
         if repair_aborted(&self.options.file_cache, &dir, &segments, &self.manifest, &mut aborted)? {
             write_transaction_indexes(&self.options.file_cache, &dir, &segments, &aborted)?;

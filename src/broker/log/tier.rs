@@ -26,7 +26,7 @@ use super::fs::file_cache::FileCache;
 use super::fs::{FsyncMode, replace_file};
 use super::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use super::log::Log;
-use super::producer_recovery::{MissingSnapshot, find_producers};
+use super::producer_recovery::{MissingSnapshot, ProducerFileNotes, find_producers};
 use super::producer_snapshot;
 use super::producer_state::{ProducerStateEntry, ProducerStates};
 use super::retention::largest_timestamp;
@@ -141,7 +141,14 @@ impl SegmentUploadJob {
     /// File system errors, including when the segment has been deleted since the job was created.
     pub fn read(self) -> Result<ClosedSegment, StorageError> {
         let SegmentUploadJob { segments, file_cache, dir, from, end, epochs, aborted } = self;
-        let found = find_producers(&file_cache, &dir, &segments, end, MissingSnapshot::ReplayLog, &mut Vec::new())?;
+        let found = find_producers(
+            &file_cache,
+            &dir,
+            &segments,
+            end,
+            MissingSnapshot::ReplayLog,
+            &mut ProducerFileNotes::default(),
+        )?;
         let producers = producer_snapshot::encode(&found.states);
 
         let Some(segment) = segments.last() else { unreachable!("a job has the segment to copy") };

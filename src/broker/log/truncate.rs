@@ -18,7 +18,7 @@ use super::digest::ExpectedSegmentContents;
 use super::error::StorageError;
 use super::fs::{FsyncMode, OpenMode, remove_if_exists, with_suffix};
 use super::log::{ActiveSegment, Log};
-use super::producer_recovery::{MissingSnapshot, find_producers, load_producers};
+use super::producer_recovery::{MissingSnapshot, ProducerFileNotes, find_producers, load_producers};
 use super::producer_snapshot;
 use super::producer_state::ProducerStates;
 use super::segment::{self, LOG, Segment, SummarySource};
@@ -59,7 +59,7 @@ impl Log {
                 &self.segments,
                 offset,
                 MissingSnapshot::ReplayLog,
-                &mut Vec::new(),
+                &mut ProducerFileNotes::default(),
             )?
             .states
         } else {
@@ -253,7 +253,7 @@ impl Log {
     /// Reloads the producer state at the log end offset from disk, and publishes the result to readers.
     pub(super) fn reload_producers(&mut self, now: Timestamp) -> Result<(), StorageError> {
         self.snapshot_at = -1;
-        let mut notes = Vec::new();
+        let mut notes = ProducerFileNotes::default();
         let end = self.log_end;
         let mut producers = load_producers(
             &self.file_cache,

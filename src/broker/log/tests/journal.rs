@@ -218,7 +218,7 @@ fn a_journal_that_is_older_than_its_log_is_ignored() {
     drop(log);
 
     assert_eq!(recovered_values(&image), ["first", "newer"]);
-    assert_eq!(journal_files(&image), [Path::new(""); 0]);
+    assert_eq!(journal_files(&image), Vec::<PathBuf>::new());
 }
 
 #[test]
