@@ -1,4 +1,4 @@
-# Build, test and benchmark targets: see `make help`. Requires Rust >= 1.95 and Python >= 3.11. Each target installs its
+# Build, test and benchmark targets: see `make help`. Requires Rust >= 1.100 and Python >= 3.14. Each target installs its
 # dependencies inside the checkout; only `make setup` installs system packages.
 
 SHELL := bash

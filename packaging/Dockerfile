@@ -2,7 +2,7 @@
 #
 #   docker build -f packaging/Dockerfile -t strandline .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 COPY . .
 RUN cargo build --locked --release --bin strandline && make notices

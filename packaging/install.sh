@@ -39,9 +39,10 @@ released() {
   rm -rf "$file.src" && mkdir -p "$file.src"
   git archive "$commit" | tar -x -m -C "$file.src"
   # A distinct version lets the release's crates share the target directory and compiled dependencies with this checkout.
-  # Sharing also requires the same profiles.
+  # Sharing also requires the same profiles and locked versions.
   git show "$commit:Cargo.toml" | sed -e "s/^version = \"\(.*\)\"/version = \"\1-$commit\"/" -e '/^\[profile\.dev\]/,$d' >"$file.src/Cargo.toml"
   sed -n '/^\[profile\.dev\]/,$p' Cargo.toml >>"$file.src/Cargo.toml"
+  cp Cargo.lock "$file.src"
   (cd "$file.src" && CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG=false cargo build --features test-util --bin strandline)
   mv "$CARGO_TARGET_DIR/debug/strandline" "$file"
   rm -r "$file.src"
@@ -98,7 +99,7 @@ peers() {
   from_conda go .peers/go go-nocgo
   export PATH="$PATH:$PWD/.peers/go/bin"
   if has go && ! CGO_ENABLED=0 go build -C tests/peers/go -o "$PWD/.peers/franz-go" .; then
-    echo "peers: franz-go needs Go 1.26 or later, so its tests are skipped"
+    echo "peers: franz-go needs Go 1.27 or later, so its tests are skipped"
   fi
 }
 

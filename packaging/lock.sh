@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 compile() {
   local name=$1
   shift
-  "${UV:-uv}" pip compile --quiet --universal --python-version 3.11 --no-annotate --no-cache \
+  "${UV:-uv}" pip compile --quiet --universal --python-version 3.14 --no-annotate --no-cache \
     --custom-compile-command 'make lock' --output-file "packaging/constraints/$name.txt" "$@"
 }
 

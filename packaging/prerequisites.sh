@@ -28,7 +28,7 @@ check_rust() {
 }
 
 check_python() {
-  local required=3.11 python=${PYTHON:-python3} version
+  local required=3.14 python=${PYTHON:-python3} version
   local fix="install Python $required or later, and select it with 'make PYTHON=python$required TARGET'"
   # An existing virtual environment has its own interpreter.
   [ ! -x .venv/bin/pip ] || return 0

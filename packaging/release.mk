@@ -9,7 +9,7 @@ MSVC := x86_64-pc-windows-msvc
 MINGW := x86_64-pc-windows-gnu
 
 PACKED = --profile $(PROFILE) --compression-level 9
-MANYLINUX = $(PACKED) --zig --compatibility manylinux2014 --interpreter python3.11 --out dist
+MANYLINUX = $(PACKED) --zig --compatibility manylinux2014 --interpreter python3.14 --out dist
 # PROFILE=pip builds faster, for wheels that are not published.
 PROFILE ?= release
 # dist/ may still contain files from earlier versions.

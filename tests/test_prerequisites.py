@@ -8,7 +8,7 @@ import pytest
 
 from support import ROOT
 
-WORKING_TOOLS = {"cargo": "true", "rustc": "echo rustc 1.100.0", "python3": "echo Python 3.11.2", "cc": "true"}
+WORKING_TOOLS = {"cargo": "true", "rustc": "echo rustc 1.100.0", "python3": "echo Python 3.14.2", "cc": "true"}
 
 
 def make(checkout: Path, target: str, tools: dict[str, str | None]) -> subprocess.CompletedProcess[str]:
@@ -35,7 +35,7 @@ def make(checkout: Path, target: str, tools: dict[str, str | None]) -> subproces
         ({"rustc": "echo rustc 1.63.0"}, "Rust 1.63.0 is too old"),
         ({"python3": None}, "python3 not found: install"),
         ({"python3": "echo Python 3.9.2"}, "Python 3.9.2 is too old"),
-        ({"python3": '[ "$1" = --version ] && echo Python 3.12.1'}, "python3-venv"),
+        ({"python3": '[ "$1" = --version ] && echo Python 3.15.1'}, "python3-venv"),
         ({"cc": None}, "build-essential"),
     ],
 )

@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     # `make setup` installs Debian's packages, and needs root.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The fault tests create network and mount namespaces, which Docker allows only in a privileged container. The
       # process tests need an init process that reaps orphans, and Chromium needs more than 64 MB of shared memory.
       options: --privileged --init --shm-size 2g
@@ -23,13 +23,20 @@ jobs:
     # Twice the slowest run observed on two cores with an empty cache.
     timeout-minutes: 130
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv openjdk-17-jdk-headless maven
+      - run: apt-get update && apt-get install -y --no-install-recommends maven
       - run: rustup component add clippy rustfmt
       # The rolling upgrade test builds the last release from the Git history.
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v3
       - uses: actions/cache@v6
         with:
@@ -40,7 +47,7 @@ jobs:
 
   windows:
     runs-on: ubuntu-24.04
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     timeout-minutes: 30
     steps:
       - uses: actions/checkout@v7

@@ -14,7 +14,7 @@ jobs:
     runs-on: ubuntu-24.04
     # See ci.yml for the container's options.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --shm-size 2g
       volumes: [/tmp]
     # The maximum for a GitHub-hosted runner.
@@ -33,18 +33,21 @@ jobs:
             command: make test-oldest
           - name: newest libraries
             command: make lock && git --no-pager diff packaging/constraints && make test-python
-          - name: newest Python
-            command: >-
-              micromamba create -q -y -p "$PWD/.peers/python" -c conda-forge python=3.14 &&
-              make test-python PYTHON=.peers/python/bin/python
-          # The pinned test tools require Python 3.11, so this job runs only a smoke test on each version.
+          # Ray and PyIceberg have no build for Python 3.15, so this job runs only a smoke test on each version.
           - name: every supported Python
             command: make wheel PROFILE=pip && tests/wheels/try_pythons.sh dist/*.whl
     steps:
-      - run: apt-get update && apt-get install -y --no-install-recommends python3-venv valgrind
+      - run: apt-get update && apt-get install -y --no-install-recommends valgrind
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-java@v5
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v3
       - run: ${{ matrix.command }}

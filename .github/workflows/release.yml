@@ -11,7 +11,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   ci:
@@ -50,7 +50,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.14"
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: python packaging/pypi_page.py
       - run: make wheel binary
@@ -98,7 +98,7 @@ jobs:
       - uses: actions/checkout@v7
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version: "3.14"
       - run: choco install make --yes --no-progress
       - run: rustup toolchain install --profile minimal "$RUSTUP_TOOLCHAIN"
       - run: python packaging/pypi_page.py

@@ -68,7 +68,7 @@ Results = dict[str, Runs]
 def compile_program(name: str, directory: Path) -> Path:
     """Compile one of the C programs beside this script, and return the executable."""
     source = Path(__file__).with_name(f"{name}.c")
-    subprocess.run(["cc", "-O2", "-msse4.2", source, "-o", directory / name], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", "-msse4.2", source, "-o", directory / name], check=True)
     return directory / name
 
 

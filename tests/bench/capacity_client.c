@@ -10,7 +10,6 @@
 #include <errno.h>
 #include <netinet/tcp.h>
 #include <nmmintrin.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -52,7 +51,7 @@ static void require(bool condition, const char *problem, long detail) {
 
 static void *allocate(long size) {
     void *memory = calloc(size, 1);
-    require(memory != NULL, "could not allocate a buffer of size", size);
+    require(memory != nullptr, "could not allocate a buffer of size", size);
     return memory;
 }
 
@@ -122,7 +121,7 @@ static uint8_t *put_record(uint8_t *cursor, long offset_delta) {
 }
 
 static uint8_t *put_batch(uint8_t *batch) {
-    long timestamp = time(NULL) * 1000L;
+    long timestamp = time(nullptr) * 1000L;
     uint8_t *end = put_int(batch + BATCH_ATTRIBUTES, 0, 2);
     end = put_int(end, batch_records - 1, 4);  // last offset delta
     end = put_int(end, timestamp, 8);          // first timestamp

@@ -10,7 +10,6 @@
 #include <netinet/tcp.h>
 #include <nmmintrin.h>
 #include <signal.h>
-#include <stdbool.h>
 #include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -112,7 +111,7 @@ int main(int argc, char **argv) {
         int count = epoll_wait(poller, events, 256, -1);
         for (int index = 0; index < count; index++) {
             if (events[index].data.fd == listener) {
-                watch(poller, accept(listener, NULL, NULL));
+                watch(poller, accept(listener, nullptr, nullptr));
             } else {
                 serve_request(events[index].data.fd);
             }

@@ -37,7 +37,7 @@ static void wait_for_request(size_t size) {
     pthread_mutex_unlock(&lock);
 
     struct timespec deadline = {completion, (completion - (long)completion) * 1e9};
-    clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &deadline, NULL);
+    clock_nanosleep(CLOCK_MONOTONIC, TIMER_ABSTIME, &deadline, nullptr);
 }
 
 static int get_attributes(const char *path, struct stat *status, struct fuse_file_info *file) {
@@ -61,5 +61,5 @@ int main(int count, char **arguments) {
     bytes_per_second = atof(getenv("MB_PER_SECOND")) * 1e6;
 
     struct fuse_operations operations = {.getattr = get_attributes, .read = read_at, .write = write_at};
-    return fuse_main(count, arguments, &operations, NULL);
+    return fuse_main(count, arguments, &operations, nullptr);
 }

@@ -18,7 +18,7 @@ mkdir "$work/fuse" "$work/disk"
 truncate -s 14G "$work/backing"
 mkfs.ext4 -q -E lazy_itable_init=0,lazy_journal_init=0 -N 200000 "$work/backing"
 
-gcc -O2 "$(dirname "$0")/cloud_volume.c" $(pkg-config --cflags --libs fuse3) -o "$work/serve"
+gcc -std=gnu23 -O2 "$(dirname "$0")/cloud_volume.c" $(pkg-config --cflags --libs fuse3) -o "$work/serve"
 BACKING_FILE=$work/backing MB_PER_SECOND=$megabytes_per_second "$work/serve" -o max_threads=64 "$work/fuse"
 
 device=$(losetup --find --show --direct-io=on "$work/fuse/disk")

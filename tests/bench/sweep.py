@@ -60,7 +60,7 @@ def client_command(client: str, directory: Path) -> list[str]:
     libraries = Path(confluent_kafka.__file__).parents[1] / "confluent_kafka.libs"
     program = directory / "sweep_client"
     linking = [*libraries.glob("librdkafka*"), f"-Wl,-rpath,{libraries}", "-pthread"]
-    subprocess.run(["cc", "-O2", sources / "sweep_client.c", *linking, "-o", program], check=True)
+    subprocess.run(["cc", "-std=gnu23", "-O2", sources / "sweep_client.c", *linking, "-o", program], check=True)
     return [str(program)]
 
 

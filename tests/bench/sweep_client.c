@@ -44,7 +44,7 @@ static rd_kafka_t *create_client(rd_kafka_type_t type, const char *bootstrap) {
     }
 
     rd_kafka_t *client = rd_kafka_new(type, config, error, sizeof error);
-    require(client != NULL, error);
+    require(client != nullptr, error);
     return client;
 }
 
@@ -67,14 +67,14 @@ static void *consume(void *queue) {
 
 static void start_consumer(const char *bootstrap, const char *topic_name, int partitions) {
     rd_kafka_t *consumer = create_client(RD_KAFKA_CONSUMER, bootstrap);
-    rd_kafka_topic_t *topic = rd_kafka_topic_new(consumer, topic_name, NULL);
+    rd_kafka_topic_t *topic = rd_kafka_topic_new(consumer, topic_name, nullptr);
     rd_kafka_queue_t *queue = rd_kafka_queue_new(consumer);
     for (int partition = 0; partition < partitions; partition++) {
         require(!rd_kafka_consume_start_queue(topic, partition, 0, queue), "could not assign a partition");
     }
 
     pthread_t thread;
-    require(!pthread_create(&thread, NULL, consume, queue), "could not start the consumer thread");
+    require(!pthread_create(&thread, nullptr, consume, queue), "could not start the consumer thread");
 }
 
 static void report(long sent, double start) {
@@ -97,7 +97,7 @@ int main(int argc, char **argv) {
     char *value = calloc(size, 1);
 
     start_consumer(argv[1], argv[2], partitions);
-    rd_kafka_topic_t *topic = rd_kafka_topic_new(create_client(RD_KAFKA_PRODUCER, argv[1]), argv[2], NULL);
+    rd_kafka_topic_t *topic = rd_kafka_topic_new(create_client(RD_KAFKA_PRODUCER, argv[1]), argv[2], nullptr);
 
     long rate;
     long seconds;
@@ -113,7 +113,7 @@ int main(int argc, char **argv) {
             memcpy(value, &scheduled, sizeof scheduled);
             if (scheduled > now()) {
                 usleep(500);
-            } else if (rd_kafka_produce(topic, rand() % partitions, RD_KAFKA_MSG_F_COPY, value, size, NULL, 0, NULL)) {
+            } else if (rd_kafka_produce(topic, rand() % partitions, RD_KAFKA_MSG_F_COPY, value, size, nullptr, 0, nullptr)) {
                 rd_kafka_resp_err_t error = rd_kafka_last_error();
                 require(error == RD_KAFKA_RESP_ERR__QUEUE_FULL, rd_kafka_err2str(error));
                 usleep(500);

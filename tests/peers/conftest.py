@@ -103,7 +103,7 @@ def franz_go() -> Path:
     """The path of the franz-go group member binary."""
     program = ROOT / ".peers" / "franz-go"
     if not program.exists():
-        raise Missing("no franz-go here: `make test-peers` builds it with Go 1.26 or later")
+        raise Missing("no franz-go here: `make test-peers` builds it with Go 1.27 or later")
     return program
 
 

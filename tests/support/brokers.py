@@ -87,7 +87,7 @@ def java_command(
 ) -> list[str]:
     """Return the command that runs the Java class `main` with Kafka's jars on the class path."""
     if shutil.which("java") is None:
-        raise Missing("no java here: install a JDK of version 17 or later")
+        raise Missing("no java here: install a JDK of version 25 or later")
     if not (JARS / ".complete").exists():
         raise Missing("no jars of Apache Kafka here: `make test-peers` fetches them with Maven")
     # The JVM uses the class archive only if the class path starts with the archived jars.

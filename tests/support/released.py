@@ -29,6 +29,4 @@ def unpack(version: str, name: str, directory: Path) -> None:
     """Extract one of a version's archives into a directory."""
     (path,) = (RELEASED / version).glob(f"{name}.tar.*")
     with tarfile.open(path) as archive:
-        # `data_filter` requires Python 3.11.4 or later.
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)
         archive.extractall(directory)

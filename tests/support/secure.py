@@ -106,7 +106,7 @@ class SecureBroker:
 def make_keys(directory: Path) -> Keys:
     """Create the keys of the brokers and of a client, and the truststores of both sides."""
     if shutil.which("keytool") is None:
-        raise Missing("no keytool here: install a JDK of version 17 or later")
+        raise Missing("no keytool here: install a JDK of version 25 or later")
     directory.mkdir(parents=True)
     keys = Keys(directory)
     for name, names in KEYS.items():

@@ -15,10 +15,10 @@ for program in qemu-aarch64 micromamba; do
     exit 1
   fi
 done
-python=$PWD/.peers/arm/bin/python3.11
-[ -x "$python" ] || micromamba create -q -y --platform linux-aarch64 -p .peers/arm -c conda-forge python=3.11 libstdcxx >/dev/null
+python=$PWD/.peers/arm/bin/python3.14
+[ -x "$python" ] || micromamba create -q -y --platform linux-aarch64 -p .peers/arm -c conda-forge python=3.14 libstdcxx >/dev/null
 packages=$(mktemp -d)
 trap 'rm -rf "$packages"' EXIT
-python3 -m pip install -q --target "$packages" --only-binary=:all: --python-version 3.11 --implementation cp \
+python3 -m pip install -q --target "$packages" --only-binary=:all: --python-version 3.14 --implementation cp \
   --platform manylinux_2_28_aarch64 --platform manylinux2014_aarch64 --platform manylinux_2_17_aarch64 "$wheel" pyarrow
 PYTHONPATH=$packages qemu-aarch64 -E LD_LIBRARY_PATH="$PWD/.peers/arm/lib" -L /usr/aarch64-linux-gnu "$python" "$here/round.py"

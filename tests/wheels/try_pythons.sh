@@ -7,7 +7,7 @@ if ! command -v micromamba >/dev/null; then
   echo "$1 was tried with no other Python: there is no micromamba" >&2
   exit 1
 fi
-for version in 3.10 3.11 3.12 3.13 3.14 3.15; do
+for version in 3.14 3.15; do
   python=.peers/python$version
   [ -x $python/bin/python ] || micromamba create -q -y -p $python -c conda-forge python=$version pip >/dev/null
   $python/bin/python -m pip install -q --force-reinstall "$1" pyarrow

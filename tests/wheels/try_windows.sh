@@ -9,7 +9,7 @@ if ! command -v micromamba >/dev/null; then
 fi
 mkdir -p .peers/windows
 home=$(realpath .peers/windows)
-version=3.12
+version=3.14
 
 install() {
   "${PYTHON:-python3}" -m pip install -q --upgrade --target "$home/site" --only-binary=:all: --no-compile \

@@ -221,20 +221,15 @@ class TaskEnd:
     def _note_outcome(self, task: asyncio.Task[Any]) -> None:
         # Calling `task.exception()` would suppress asyncio's "exception was never retrieved" log message.
         has_result = task.done() and not task.cancelled() and getattr(task, "_exception", True) is None
-        self.has_returned = has_result and not _is_cancelling(task)
+        self.has_returned = has_result and not task.cancelling()
 
     def is_here_or_has_returned(self) -> bool:
         """Return whether the task is the current task or returned normally. A cancelled task is neither."""
         if (task := self.task()) is not None:
             self._note_outcome(task)
-            if _is_cancelling(task):
+            if task.cancelling():
                 return False
         return self.has_returned or task_end() is self
-
-
-def _is_cancelling(task: asyncio.Task[Any]) -> bool:
-    """Return whether a task was cancelled, even if it caught the cancellation. Always false on Python 3.10."""
-    return bool(getattr(task, "cancelling", int)())
 
 
 def task_end() -> TaskEnd | None:

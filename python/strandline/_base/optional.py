@@ -9,7 +9,7 @@ from importlib import import_module
 from typing import Any
 
 # Keep in sync with `docs/getting-started/installation.md` and the `oldest` dependency group in pyproject.toml.
-OLDEST = {"pyarrow": (18, 0), "pandas": (2, 2), "polars": (1, 35), "duckdb": (1, 5)}
+OLDEST = {"pyarrow": (22, 0), "pandas": (2, 3), "polars": (1, 35), "duckdb": (1, 5)}
 
 
 def needs(module: str, what: str, *, refuses_older: bool = False) -> Any:

@@ -2,8 +2,7 @@
 
 This must precede the closing of clients, because other threads can no longer use a client by then, so a loop could not
 commit. A stopped call never returns, as if its daemon thread had been frozen: the application could otherwise restart
-it. Its thread must not wake up either. It has the native frames of `Consumer.process` on its stack, and before Python
-3.14, acquiring the GIL during finalization unwinds those frames, which aborts the process.
+it.
 """
 
 from __future__ import annotations

@@ -20,8 +20,6 @@ FATAL_ERRORS = (
     errors.ProducerFencedError,
     errors.TransactionalIdAuthorizationFailedError,
 )
-# Python 3.10 has no exception groups.
-_GROUP_CLASSES = tuple(kind for kind in [getattr(builtins, "BaseExceptionGroup", None)] if kind is not None)
 
 
 class FailureKind(Enum):
@@ -85,7 +83,7 @@ def _is_fatal(error: BaseException) -> bool:
 
         if isinstance(current, FATAL_ERRORS) or _is_marked(current, "_strandline_is_fatal"):
             return True
-        if isinstance(current, _GROUP_CLASSES):
+        if isinstance(current, BaseExceptionGroup):
             pending.extend(current.exceptions)
         if current.__cause__ is not None:
             pending.append(current.__cause__)

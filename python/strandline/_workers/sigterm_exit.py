@@ -48,8 +48,7 @@ def _run_hooks_and_terminate() -> None:
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
     _thread.start_new_thread(_terminate_after_timeout, ())
     try:
-        if not _has_inherited_hooks():
-            atexit._run_exitfuncs()
+        atexit._run_exitfuncs()
         for stream in (sys.stdout, sys.stderr):
             with suppress(AttributeError, OSError, ValueError):
                 stream.flush()
@@ -63,12 +62,3 @@ def _terminate_after_timeout() -> None:
         LOG.warning("exiting after SIGTERM, although the atexit hooks have not finished within %g s", HOOKS_TIMEOUT)
     finally:
         os.kill(os.getpid(), signal.SIGTERM)
-
-
-def _has_inherited_hooks() -> bool:
-    """Return whether this is a forked `multiprocessing` child, whose hooks would clean up its parent's resources."""
-    multiprocessing = sys.modules.get("multiprocessing")
-    # Newer versions discard the parent's hooks.
-    if multiprocessing is None or multiprocessing.parent_process() is None or sys.version_info >= (3, 13):
-        return False
-    return "--multiprocessing-fork" not in sys.orig_argv

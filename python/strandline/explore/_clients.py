@@ -128,10 +128,6 @@ def _wrap_confluent(module: Any) -> None:
 def _patch_uvloop(module: Any) -> None:
     """Make uvloop create a standard asyncio loop, the only kind that can run inside a stalled task."""
     module.Loop = asyncio.SelectorEventLoop
-    if sys.version_info < (3, 14):
-        # The asyncio loop cannot start subprocesses under uvloop's event loop policy.
-        module.EventLoopPolicy = asyncio.DefaultEventLoopPolicy
-        module.install = lambda: None
 
 
 _WRAPPERS: dict[str, Callable[[Any], None]] = {

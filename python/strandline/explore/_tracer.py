@@ -144,9 +144,9 @@ class Tracer:
             if is_asyncio or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
                 tasks.stall(self._task_to_stall)
 
-        # Skip comprehensions, which would count their enclosing line again, but only before Python 3.12. Processes
-        # forked by the program have no crash points.
-        if not is_traced or code.co_name.endswith(("comp>", "<genexpr>")) or os.getpid() != self._pid:
+        # Skip generator expressions, which would count their enclosing line again. Processes forked by the program
+        # have no crash points.
+        if not is_traced or code.co_name == "<genexpr>" or os.getpid() != self._pid:
             return None
 
         # Report all of the function's lines once, so that the report can list those that never ran.

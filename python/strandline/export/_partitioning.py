@@ -9,7 +9,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline.export._specs import OWN, TIMESTAMP, TimePart
-from strandline.scan._arrays import row_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -135,7 +134,7 @@ def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Itera
         yield DirectoryRows(path=[], rows=rows)
         return
 
-    keys = pa.table([*rows.select(names).columns, row_numbers(rows.num_rows)], [*names, OWN])
+    keys = pa.table([*rows.select(names).columns, pa.arange(0, rows.num_rows)], [*names, OWN])
     groups = keys.group_by(names, use_threads=False).aggregate([(OWN, "list")])
     group_rows = groups[f"{OWN}_list"].combine_chunks()
 

@@ -9,10 +9,6 @@ from __future__ import annotations
 import gc
 import inspect
 import sys
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from types import FrameType
 
 
 def running_async_generators() -> list[object]:
@@ -21,23 +17,6 @@ def running_async_generators() -> list[object]:
     frame = sys._getframe().f_back
     while frame is not None:
         if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
-            generators.append(_generator_of(frame))
+            generators.append(frame.f_generator)
         frame = frame.f_back
     return generators
-
-
-def _generator_of(frame: FrameType) -> object:
-    if sys.version_info >= (3, 14):
-        return frame.f_generator
-    if sys.version_info >= (3, 11):
-        return _generator_from_c_api(frame)
-    return next(owner for owner in gc.get_referrers(frame) if inspect.isasyncgen(owner) and owner.ag_frame is frame)
-
-
-def _generator_from_c_api(frame: FrameType) -> object:
-    import ctypes
-
-    get_generator = ctypes.pythonapi["PyFrame_GetGenerator"]
-    get_generator.argtypes = [ctypes.py_object]
-    get_generator.restype = ctypes.py_object
-    return get_generator(frame)

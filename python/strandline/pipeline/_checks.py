@@ -21,7 +21,7 @@ from strandline.pipeline._partition_buffer import NEVER, TIME, between
 from strandline.pipeline._rounding import floats_differ, has_rows, may_have_floats
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._windows import Call, ordering_times
-from strandline.scan._arrays import has, row_numbers
+from strandline.scan._arrays import has
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -425,6 +425,6 @@ def _sampled(spec: Spec, call: Call) -> Call:
     def some(table: pa.Table) -> pa.Table:
         if spec.grid is None:
             return table[: table.num_rows // stride + 1]
-        return table.take(row_numbers(len(table))[::stride])
+        return table.take(pa.arange(0, len(table), stride))
 
     return replace(call, rows={name: [some(table) for table in tables] for name, tables in call.rows.items()})

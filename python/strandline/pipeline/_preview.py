@@ -33,7 +33,6 @@ from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._watermark_reader import watermark_readers
 from strandline.pipeline._windows import Call, Start
 from strandline.pipeline._writer import FORMAT
-from strandline.scan._arrays import row_numbers
 from strandline.scan._last_rows import last_of_each_key
 
 if TYPE_CHECKING:
@@ -138,7 +137,7 @@ def _with_reader_columns(spec: Spec, name: str, table: pa.Table) -> pa.Table:
 
     internal = {
         PARTITION: pa.repeat(0, row_count),
-        OFFSET: row_numbers(row_count),
+        OFFSET: pa.arange(0, row_count),
         # `NEVER` is the lowest time, so its negation keeps any start position from skipping these rows.
         STAMP: pa.repeat(-NEVER, row_count),
         ERROR: pa.nulls(row_count, pa.string()),

@@ -18,7 +18,6 @@ import pyarrow.compute as pc
 from strandline.pipeline._keyed import KeyedRows
 from strandline.pipeline._partition_buffer import END, KEY, NEVER, START, TIME
 from strandline.pipeline._windows import Call, Windows
-from strandline.scan._arrays import row_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -85,7 +84,7 @@ def _with_cuts(is_first: Any, times: Any, longest: int) -> Any:
         index = 0
         while (index := bisect_left(session_times, session_times[index] + longest, index)) < len(session_times):
             cuts.append(first + index)
-    return pc.or_(is_first, pc.is_in(row_numbers(len(times)), pa.array(cuts, pa.int64())))
+    return pc.or_(is_first, pc.is_in(pa.arange(0, len(times)), pa.array(cuts, pa.int64())))
 
 
 class SessionWindows(Windows):

@@ -42,7 +42,6 @@ from strandline.pipeline._partition_buffer import (
 from strandline.pipeline._previous import PreviousRows, last_rows
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._time_order import in_time_order, with_time_columns_only
-from strandline.scan._arrays import row_numbers
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -152,7 +151,7 @@ def in_their_windows(spec: Spec, call: Call, rows: pa.Table) -> RowsWithTimes:
     counts = pc.max_element_wise(pc.divide(pc.subtract(ends, firsts), every), 0)
 
     offsets = pa.concat_arrays([pa.array([0], pa.int64()), pc.cumulative_sum(counts)])
-    copies = row_numbers(offsets[-1].as_py())
+    copies = pa.arange(0, offsets[-1].as_py())
     source_rows = pc.list_parent_indices(pa.LargeListArray.from_arrays(offsets, copies))
 
     window_numbers = pc.subtract(copies, offsets.take(source_rows))

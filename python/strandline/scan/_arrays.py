@@ -99,8 +99,3 @@ def for_parquet(table: pa.Table) -> pa.Table:
         lambda value: value == pa.struct([]),
         lambda value: pc.if_else(value.is_valid(), "{}", None),
     )
-
-
-def row_numbers(count: int) -> pa.Array:
-    """Return `range(count)` as an array. `pyarrow.arange` requires pyarrow 21."""
-    return pc.indices_nonzero(pa.repeat(TRUE, count)).cast(pa.int64())

@@ -9,7 +9,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import TRUE, empty_table, integer
-from strandline.scan._arrays import row_numbers
 from strandline.scan._index import RowIndex
 
 if TYPE_CHECKING:
@@ -184,4 +183,4 @@ def _loaded(chunk: pa.Table | UnloadedChunk) -> pa.Table:
 
 def row_range(first: int, count: int) -> pa.Array:
     """Return `count` consecutive numbers."""
-    return pc.add(row_numbers(count), integer(first))
+    return pa.arange(first, first + count)

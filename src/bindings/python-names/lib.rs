@@ -3,11 +3,10 @@
 //! The compiler cannot check names in strings, so the bindings list all of them in this one table.
 //! `tests/python/docs/test_package.py` checks that every entry resolves.
 
-pub mod guarded;
-
+use pyo3::call::PyCallArgs;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
-use pyo3::types::{PyDict, PyTuple};
+use pyo3::types::PyDict;
 
 /// An attribute of one of the package's modules, imported on first use.
 pub struct LazyAttribute {
@@ -19,7 +18,7 @@ pub struct LazyAttribute {
 impl LazyAttribute {
     /// Returns the attribute's value, importing its module if necessary.
     pub fn get<'a, 'py>(&'a self, py: Python<'py>) -> PyResult<&'a Bound<'py, PyAny>> {
-        let import = || guarded::import(py, self.module)?.getattr(self.attribute).map(Bound::unbind);
+        let import = || py.import(self.module)?.getattr(self.attribute).map(Bound::unbind);
         Ok(self.value.get_or_try_init(py, import)?.bind(py))
     }
 
@@ -32,7 +31,7 @@ impl LazyAttribute {
     pub fn call<'py>(
         &self,
         py: Python<'py>,
-        arguments: impl IntoPyObject<'py, Target = PyTuple>,
+        arguments: impl PyCallArgs<'py>,
     ) -> PyResult<Bound<'py, PyAny>> {
         self.call_with(py, arguments, None)
     }
@@ -41,10 +40,10 @@ impl LazyAttribute {
     pub fn call_with<'py>(
         &self,
         py: Python<'py>,
-        arguments: impl IntoPyObject<'py, Target = PyTuple>,
+        arguments: impl PyCallArgs<'py>,
         keywords: Option<&Bound<'py, PyDict>>,
     ) -> PyResult<Bound<'py, PyAny>> {
-        guarded::call(self.get(py)?, arguments, keywords)
+        self.get(py)?.call(arguments, keywords)
     }
 }
 
@@ -106,7 +105,7 @@ names! {
     scan_html = "strandline.scan._html": cluster, topic;
     scan_keys = "strandline.scan._keys": KeyMatcher, encode;
     scan_progress = "strandline.scan._progress": Display, report, report_sampling;
-    send_progress = "strandline._sending.progress": SendDisplay, add_note;
+    send_progress = "strandline._sending.progress": SendDisplay;
     sql = "strandline._sql.query": sql;
     sql_command = "strandline._sql_command": of_command;
     stream = "strandline.stream": Stream;

@@ -43,7 +43,7 @@ pub(crate) fn describe_partial_send(topic: &str, counts: BulkSendCounts) -> Opti
 /// Adds a note to an exception's traceback.
 pub(crate) fn with_note(error: PyErr, note: &str) -> PyErr {
     Python::attach(|py| {
-        if let Err(failure) = names::send_progress::add_note.call(py, (error.value(py), note)) {
+        if let Err(failure) = error.add_note(py, note) {
             failure.write_unraisable(py, None);
         }
         error

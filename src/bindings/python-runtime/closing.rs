@@ -161,27 +161,8 @@ fn this_thread() -> u64 {
 
 /// Ensures that clients are closed when this process exits, even in a `multiprocessing` child.
 pub fn watch_exit(py: Python<'_>) -> PyResult<()> {
-    names::closing::watch_exit.call(py, (current_frames(py)?,)).map(drop)
-}
-
-/// Returns `sys._current_frames()`, with garbage collection paused. Before Python 3.12, that function can trigger a
-/// collection while holding the thread list lock, which deadlocks if a thread starts concurrently (CPython's
-/// gh-106883). No bytecode runs here, so no other thread can observe the paused collector.
-fn current_frames(py: Python<'_>) -> PyResult<Bound<'_, PyAny>> {
-    let sys = py.import("sys")?;
-    // Without the GIL, two threads that pause the collector could leave it disabled.
-    if py.version_info() >= (3, 12) {
-        return sys.call_method0("_current_frames");
-    }
-
-    let gc = py.import("gc")?;
-    let was_enabled = gc.call_method0("isenabled")?.is_truthy()?;
-    gc.call_method0("disable")?;
-    let frames = sys.call_method0("_current_frames");
-    if was_enabled {
-        gc.call_method0("enable")?;
-    }
-    frames
+    let frames = py.import("sys")?.call_method0("_current_frames")?;
+    names::closing::watch_exit.call(py, (frames,)).map(drop)
 }
 
 /// The final `on_revoke` call, with the partitions that a closing client still owns.

@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | `os.fork()` | the runtime's threads do not exist in the child, so their locks may never be released | the child leaks the old runtime and creates its own. Objects are wrapped in [`ProcessLocal`], which in the child returns an error on use and leaks its value on drop |
 //! | Ctrl-C | Python runs signal handlers only in a thread that holds the GIL | a blocking wait reacquires the GIL every 100 ms to let handlers run; see [`handlers`] |
-//! | exit | a thread that reacquires the GIL during interpreter shutdown is unwound through Rust frames, which aborts the process | an `atexit` hook closes all open resources ([`closing`]) within a time limit. A thread whose wait ends after that blocks forever, as in Python 3.14, and so does one that is running Python code through [`strandline_python_names::guarded`]. Other libraries' threads get an error instead; see [`foreign`] |
+//! | exit | a thread that reacquires the GIL during interpreter shutdown never resumes, so it cannot close its resources | an `atexit` hook closes all open resources ([`closing`]) within a time limit. A thread whose wait ends after that blocks forever. Other libraries' threads get an error instead; see [`foreign`] |
 //!
 //! Never hold a Rust lock while Python code can run, which includes creating any object or exception. The garbage
 //! collector may hand the GIL to another thread, which deadlocks if it then waits for that lock.

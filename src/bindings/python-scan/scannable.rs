@@ -2,7 +2,6 @@
 
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyTuple};
-use strandline_python_names::guarded;
 
 /// Expands to the docstring entries for the options that the shorthand methods forward to `scan`.
 #[macro_export]
@@ -587,11 +586,11 @@ pub fn read<'py>(
     }
 
     // Start the progress display before calling `scan`, which downloads the sample.
-    guarded::call(&display.getattr("__enter__")?, (), None)?;
+    display.call_method0("__enter__")?;
     // An error is returned only after the progress display has been closed.
     let result = topic
         .call_method("scan", (), Some(&options))
-        .and_then(|scan| guarded::call(&scan.getattr(method)?, arguments, Some(&method_options)));
-    guarded::call(&display.getattr("__exit__")?, (), None)?;
+        .and_then(|scan| scan.call_method(method, arguments, Some(&method_options)));
+    display.call_method0("__exit__")?;
     result
 }

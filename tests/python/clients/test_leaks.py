@@ -31,7 +31,7 @@ BEGIN = """
     def held():
         gc.collect()
         # Python's cache of attributes keeps up to 4,096 names alive.
-        sys._clear_internal_caches() if sys.version_info >= (3, 13) else sys._clear_type_cache()
+        sys._clear_internal_caches()
         malloc = libc.mallinfo2()
         status = dict(line.split(":", 1) for line in Path("/proc/self/status").read_text().splitlines())
         maps = Path("/proc/self/maps").read_text().splitlines()

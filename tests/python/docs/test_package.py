@@ -90,7 +90,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"
     config = tmp_path / "mypy.ini"
     config.write_text(
-        f"[mypy]\npython_version = 3.10\n[mypy-{libraries.replace(',', '.*,')}.*]\n"
+        f"[mypy]\npython_version = 3.14\n[mypy-{libraries.replace(',', '.*,')}.*]\n"
         "ignore_missing_imports = True\nfollow_imports = skip\nfollow_imports_for_stubs = True\n"
     )
     checked = subprocess.run(

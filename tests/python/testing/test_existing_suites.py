@@ -264,6 +264,6 @@ def test_outdated_library_is_reported_with_the_required_version(
 ) -> None:
     monkeypatch.setattr("pyarrow.__version__", "17.0.0")
     cluster.metrics().to_pyarrow()
-    assert "needs pyarrow 18.0 or later, but 17.0.0 is installed" in caplog.text
-    with pytest.raises(ImportError, match=r"a pipeline needs pyarrow 18\.0 or later"):
+    assert "needs pyarrow 22.0 or later, but 17.0.0 is installed" in caplog.text
+    with pytest.raises(ImportError, match=r"a pipeline needs pyarrow 22\.0 or later"):
         cluster.pipeline("old", "FROM rows", inputs={"rows": sl.rows("rows")}, output="out")

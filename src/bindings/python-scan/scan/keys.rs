@@ -25,7 +25,7 @@ pub(super) fn with_keys(py: Python<'_>, scan: &TopicScan, keys: &Bound<'_, PyAny
     }
     for window in scan.key_windows().map_err(errors::scan)? {
         let DistinctKeys { stored, decoded } = work::run(py, move || window.distinct_keys())?;
-        let mask = names::guarded::call(&matcher.getattr("mask")?, (NativeBatch::new(decoded),), None)?;
+        let mask = matcher.call_method1("mask", (NativeBatch::new(decoded),))?;
         let mask: Vec<bool> = mask.extract()?;
         matching.extend(stored.into_iter().zip(mask).filter(|(_, is_match)| *is_match).map(|(key, _)| Some(key)));
     }
