@@ -153,7 +153,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
         return (yield)
 
 
-def _skip_if_missing(item: pytest.Item) -> Generator[None, None, None]:
+def _skip_if_missing(item: pytest.Item) -> Generator[None]:
     try:
         return (yield)
     except Missing as missing:
@@ -163,19 +163,19 @@ def _skip_if_missing(item: pytest.Item) -> Generator[None, None, None]:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_setup(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_setup(item: pytest.Item) -> Generator[None]:
     """Skip a test if one of its fixtures needs a peer that is not installed."""
     return (yield from _skip_if_missing(item))
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     """Skip a test if its body needs a peer that is not installed."""
     return (yield from _skip_if_missing(item))
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown() -> Generator[None, None, None]:
+def pytest_runtest_teardown() -> Generator[None]:
     """Fail a test that replaced the SIGINT handler, or during which a broker or client panicked despite retries."""
     yield
     # Otherwise, the Ctrl-C tests would fail whenever they happen to run later in the same worker.

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 @pytest.hookimpl(hookwrapper=True, trylast=True)
-def pytest_runtest_call() -> Generator[None, Any, None]:
+def pytest_runtest_call() -> Generator[None, Any]:
     """Flush the log if the test has failed."""
     outcome = yield
     # A test run that does not use Strandline must not import it.

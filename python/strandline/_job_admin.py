@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
 from strandline._base.optional import needs
@@ -29,7 +29,7 @@ def jobs(client: Connected) -> Jobs:
     rows = []
     for job in listing.jobs:
         millis = job["last_success"]
-        last_success = None if millis is None else datetime.fromtimestamp(millis / 1000, timezone.utc)
+        last_success = None if millis is None else datetime.fromtimestamp(millis / 1000, UTC)
         rows.append({**job, "last_success": last_success})
     return Jobs(rows, list(listing.unreadable))
 

@@ -18,7 +18,7 @@ from os import PathLike
 from pathlib import Path
 from re import Pattern
 from types import TracebackType
-from typing import Any, Final, Literal, NoReturn, TypeVar, final
+from typing import Any, Final, Literal, NoReturn, Self, TypeVar, Unpack, final
 from zoneinfo import ZoneInfo
 
 import duckdb
@@ -26,7 +26,7 @@ import pandas
 import polars
 import pyarrow
 from numpy.typing import NDArray
-from typing_extensions import Self, Unpack, disjoint_base
+from typing_extensions import disjoint_base
 
 from strandline.errors import KafkaError
 from strandline.export import Export

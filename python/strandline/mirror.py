@@ -16,7 +16,7 @@ import re
 import time
 from contextlib import ExitStack
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -42,7 +42,7 @@ _TICK = 0.05
 _STALL_TIMEOUT = 30.0
 
 # A topic's state, lag and failure message, as the native mirror reports them.
-_TopicProgress: TypeAlias = tuple[str, int, str | None]
+type _TopicProgress = tuple[str, int, str | None]
 
 
 class MirrorStatus(PipelineStatus):

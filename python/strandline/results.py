@@ -8,7 +8,7 @@ and `duckdb.sql("FROM result")` work directly.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.optional import needs
 from strandline.scan import _preview as preview
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Differences", "Hits", "Jobs", "Metrics", "Request", "Requests"]
 
-Row = TypeVar("Row")
 
 # Number of rows in a table's preview.
 _PREVIEW_ROWS = 20
@@ -32,7 +31,7 @@ _PREVIEW_ROWS = 20
 _MAX_CELL_WIDTH = 40
 
 
-class _Table(ABC, Generic[Row]):
+class _Table[Row](ABC):
     """The base class of tabular results."""
 
     __slots__ = ()
@@ -104,7 +103,8 @@ class _NativeTable(_Table[dict[str, Any]]):
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
         """Yield each row as a dict. Requires pyarrow."""
-        return iter(self.to_pyarrow().to_pylist())
+        rows: list[dict[str, Any]] = self.to_pyarrow().to_pylist()
+        return iter(rows)
 
     def __getitem__(self, index: int) -> dict[str, Any]:
         """Return a row as a dict. Requires pyarrow."""

@@ -29,9 +29,9 @@ from strandline.errors import ClosedError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Mapping, Sequence
     from types import TracebackType
+    from typing import Self
 
     import pyarrow
-    from typing_extensions import Self
 
     from strandline._merging.reader import OrderedMerge
     from strandline.types import TopicPartition

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
 
-def find(name: str, folders: "Sequence[str] | None" = None) -> "ModuleSpec | None":
+def find(name: str, folders: Sequence[str] | None = None) -> ModuleSpec | None:
     """Find a module's spec without importing it, like `importlib.util.find_spec`."""
     return next(filter(None, (finder.find_spec(name, folders) for finder in sys.meta_path)), None)
 

@@ -71,7 +71,8 @@ def main() -> None:
     rows = []
     with tempfile.TemporaryDirectory(prefix="bench-floor-") as directory:
         floor = Path(directory, "floor")
-        subprocess.run(["cc", "-std=gnu23", "-O2", "-msse4.2", Path(__file__).with_suffix(".c"), "-o", floor], check=True)
+        source = Path(__file__).with_suffix(".c")
+        subprocess.run(["cc", "-std=gnu23", "-O2", "-msse4.2", source, "-o", floor], check=True)
         for name, replicas in LOADS.items():
             results = collected(measure_all(floor, replicas, options.gb, settings) for _ in range(options.runs))
             for budget in BUDGETS:

@@ -21,7 +21,7 @@ from turns import TURNS, Work
 import strandline as sl
 
 HEADS = ["CPU (ms)", "In process", "Over TCP", "polars on Parquet"]
-FIRST = dt.datetime(2020, 1, 1, tzinfo=dt.timezone.utc)
+FIRST = dt.datetime(2020, 1, 1, tzinfo=dt.UTC)
 HOURS = 4000
 KEYS = 200
 COLUMNS = ["price", "size"]

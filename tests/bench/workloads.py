@@ -22,7 +22,7 @@ from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaExcepti
 from support.brokers import java_command
 from support.topics import at
 
-Progress = Generator[int | None, None, None]
+Progress = Generator[int | None]
 BLOB_BYTES = 10_000
 CACHED_BLOBS = 40_000
 #: Strandline skips the CRC check for records that it appended less than two seconds ago.

@@ -7,7 +7,7 @@ import shutil
 import sys
 from collections.abc import Callable, Coroutine, Iterator
 from pathlib import Path
-from typing import Any, Literal, TypeAlias, TypeVar
+from typing import Any, Literal, TypeVar
 
 import pytest
 import uvloop
@@ -20,7 +20,7 @@ from support.compare import absent
 from support.hardware import FaultyHardware
 
 T = TypeVar("T")
-Isolation: TypeAlias = Literal["thread", "process"]
+type Isolation = Literal["thread", "process"]
 
 
 @pytest.fixture(scope="session", autouse=True)

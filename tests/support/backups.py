@@ -61,7 +61,7 @@ def cluster_id(cluster: sl.Cluster) -> str:
 
 def iso(timestamp: int) -> str:
     """Format a timestamp in milliseconds as an `--as-of` argument."""
-    moment = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc) + dt.timedelta(milliseconds=timestamp)
+    moment = dt.datetime(1970, 1, 1, tzinfo=dt.UTC) + dt.timedelta(milliseconds=timestamp)
     return moment.isoformat(timespec="milliseconds")
 
 

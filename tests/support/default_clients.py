@@ -79,7 +79,7 @@ def run_librdkafka(bootstrap: str, topic: str) -> None:
 async def run_aiokafka(bootstrap: str, topic: str) -> None:
     """Run aiokafka's clients."""
 
-    def delivered(value: bytes, delivery: "asyncio.Future[object]") -> None:
+    def delivered(value: bytes, delivery: asyncio.Future[object]) -> None:
         report("failed" if delivery.exception() else "producer", delivery.exception() or value)
 
     async def produce() -> None:

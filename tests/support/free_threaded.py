@@ -34,7 +34,7 @@ def _skip(library: str) -> NoReturn:
 class _Placeholder(type):
     """Stands for a library or any of its functions and classes, and skips the test that uses it."""
 
-    def __getattr__(cls, name: str) -> "_Placeholder":
+    def __getattr__(cls, name: str) -> _Placeholder:
         if name.startswith("_") or "pytest" in name:
             raise AttributeError(name)
         return cls
@@ -58,7 +58,7 @@ builtins.__import__ = _import  # type: ignore[assignment]
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Function) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Function) -> Generator[None]:
     """Skip a test if it is unsuited, or if the package needs an absent library for it."""
     if item.originalname in UNSUITED:
         pytest.skip(UNSUITED[item.originalname])

@@ -76,7 +76,7 @@ class Link:
                 broker.sendall(frame)
         due.put(None)
 
-    def _respond(self, broker: socket.socket, client: socket.socket, due: "queue.SimpleQueue[float | None]") -> None:
+    def _respond(self, broker: socket.socket, client: socket.socket, due: queue.SimpleQueue[float | None]) -> None:
         for earliest in iter(due.get, None):
             with suppress(OSError):
                 frame = memoryview(_read_frame(broker))

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any, TypeAlias
+from typing import Any
 
 import aiokafka
 import aiokafka.abc
@@ -61,7 +61,7 @@ class Login:
         return ".".join([*texts, ""])
 
 
-Client: TypeAlias = Callable[[Sequence[Login], Tools], list[str]]
+type Client = Callable[[Sequence[Login], Tools], list[str]]
 
 
 def librdkafka(login: Login) -> str:

@@ -1,14 +1,11 @@
 """Polling helpers that return the awaited value."""
 
 from collections.abc import Callable
-from typing import TypeVar
 
 from .waiting import until
 
-T = TypeVar("T")
 
-
-def settled(what: str, read: Callable[[], T], is_expected: Callable[[T], object]) -> T:
+def settled[T](what: str, read: Callable[[], T], is_expected: Callable[[T], object]) -> T:
     """Poll `read` until its result is as expected, and return it. On timeout, the error shows the last result."""
     last: list[T] = []
 

@@ -35,7 +35,7 @@ def _programs() -> Path:
 class Database:
     """A database owned by the role `app`. Its name is unique, so tests can also use it as a job name."""
 
-    def __init__(self, server: "Postgres", name: str) -> None:
+    def __init__(self, server: Postgres, name: str) -> None:
         self.server, self.name = server, name
         self.url = f"postgresql://app:{PASSWORD}@127.0.0.1:{server.port}/{name}"
 
@@ -52,7 +52,7 @@ class Database:
     def version(self) -> int:
         return int(self("SHOW server_version_num")[0][0]) // 10000
 
-    def restored(self) -> "Database":
+    def restored(self) -> Database:
         """Dump this database, restore the dump into a new database, and return the new database."""
         other = self.server.database()
         dump = subprocess.check_output([_programs() / "pg_dump", self.url])
@@ -86,7 +86,7 @@ class Invisible:
                 pass
             self._connection.close()
 
-    def __enter__(self) -> "Invisible":
+    def __enter__(self) -> Invisible:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -287,7 +287,7 @@ class World:
             assert rows_of(table(cluster, name)) == sorted(instance.topics[name].rows), f"the table of {name}"
         try:
             stored = sl.open_log(self.store, cluster_id(cluster)).topic("orders")
-        except (ValueError, sl.errors.UnknownTopicOrPartitionError):
+        except ValueError, sl.errors.UnknownTopicOrPartitionError:
             assert not cluster.topic("orders").remote_size
         else:
             ends = {index: end for index, (_, end) in stored.ranges.items()}

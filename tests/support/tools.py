@@ -56,7 +56,7 @@ class Ran:
         """The non-empty lines of stdout, stripped."""
         return [line.strip() for line in self.out.splitlines() if line.strip()]
 
-    def ok(self) -> "Ran":
+    def ok(self) -> Ran:
         """Assert that the program succeeded, and return `self`."""
         assert self.code == 0, f"ended with {self.code}\n{self.out}\n{self.err}"
         return self

@@ -5,14 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from concurrent.futures import Future
 from threading import Thread
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-def in_background(function: Callable[[], _T]) -> Future[_T]:
+def in_background[T](function: Callable[[], T]) -> Future[T]:
     """Call `function` in a daemon thread, so that its requests overlap with the caller's."""
-    future: Future[_T] = Future()
+    future: Future[T] = Future()
 
     def work() -> None:
         try:

@@ -236,7 +236,7 @@ def task_end() -> TaskEnd | None:
     """Return the current task's `TaskEnd`, or `None` outside a task."""
     try:
         task = sys.modules["asyncio"].current_task()
-    except (KeyError, RuntimeError):
+    except KeyError, RuntimeError:
         return None
     if task is None:
         return None

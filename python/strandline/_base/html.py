@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import wait
 from functools import partial
 from html import escape
-from typing import TYPE_CHECKING, Literal, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from strandline._base.background import in_background
 from strandline._base.clock import monotonic
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
         TopicStatus,
     )
 
-_T = TypeVar("_T")
 
 # Timeout for requests made to render notebook output, in seconds.
 PATIENCE = 5.0
@@ -37,7 +36,7 @@ MAX_ROWS = 20
 _PREVIEW_BYTES = 200
 
 
-def in_time(function: Callable[[], _T]) -> _T:
+def in_time[T](function: Callable[[], T]) -> T:
     """Call `function` with a short timeout suitable for a notebook, propagating any exception.
 
     Client calls block for a minute if no broker responds. After a timeout, the background thread keeps running until
@@ -46,7 +45,7 @@ def in_time(function: Callable[[], _T]) -> _T:
     return start_timed(function)()
 
 
-def start_timed(function: Callable[[], _T]) -> Callable[[], _T]:
+def start_timed[T](function: Callable[[], T]) -> Callable[[], T]:
     """Start `function` in the background, and return a function that waits for its result, as `in_time` does.
 
     The timeout starts with this call, so the timeouts of a display's concurrent parts do not add up.
@@ -55,7 +54,7 @@ def start_timed(function: Callable[[], _T]) -> Callable[[], _T]:
     deadline = monotonic() + timeout
     future = in_background(function)
 
-    def result() -> _T:
+    def result() -> T:
         if not wait([future], max(0, deadline - monotonic())).done:
             raise RequestTimedOutError(f"no answer within {timeout:g} s")
         return future.result()
@@ -223,7 +222,7 @@ def _decoded(message: Message) -> _DecodedParts:
 def _timestamp_text(message: Message) -> str:
     try:
         moment = message.datetime
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         # A producer may send any number as a timestamp.
         return str(message.timestamp)
     return "none" if moment is None else moment.isoformat(sep=" ", timespec="milliseconds")

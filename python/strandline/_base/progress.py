@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from strandline._base.clock import monotonic
 from strandline._base.optional import needs
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from strandline.types import MoveProgress
 
 # Whether to show a bar, or a callback that receives the number of offsets read and the total.
-Progress: TypeAlias = bool | Callable[[int, int], object]
+type Progress = bool | Callable[[int, int], object]
 
 
 # The delay before the status line appears, and its refresh interval, in seconds.
@@ -53,7 +53,7 @@ def offsets_reporter(progress: Progress | None, name: str, verb: str) -> Iterato
 def _is_interactive() -> bool:
     try:
         return "ipykernel" in sys.modules or sys.stderr.isatty()
-    except (AttributeError, ValueError):
+    except AttributeError, ValueError:
         # The host application has removed, replaced or closed stderr.
         return False
 

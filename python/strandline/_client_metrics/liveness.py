@@ -83,6 +83,6 @@ def _is_held(path: Path) -> bool:
         else:
             with path.open("rb") as file:
                 fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError):
+    except BlockingIOError, PermissionError:
         return True
     return False

@@ -13,7 +13,7 @@ import threading
 import time
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal, TypeAlias
+from typing import TYPE_CHECKING, Literal
 from weakref import WeakKeyDictionary
 
 from prometheus_client import Counter, Gauge
@@ -30,7 +30,7 @@ LOG = logging.getLogger("strandline")
 INTERVAL = 1.0
 
 # A metric and its label values.
-_Series: TypeAlias = tuple[ClientMetric, tuple[str, ...]]
+type _Series = tuple[ClientMetric, tuple[str, ...]]
 
 
 def _gauge_mode(metric: ClientMetric) -> Literal["liveall", "livemax", "livesum"]:

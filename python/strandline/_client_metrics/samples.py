@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import threading
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Producer, _client_metric_table
 from strandline.errors import ForkedError
@@ -13,7 +13,7 @@ from strandline.queue import AsyncQueue, Queue
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-Client: TypeAlias = Producer | AsyncProducer | Consumer | AsyncConsumer | Queue | AsyncQueue
+type Client = Producer | AsyncProducer | Consumer | AsyncConsumer | Queue | AsyncQueue
 
 
 class ClientMetric(NamedTuple):

@@ -30,7 +30,7 @@ def printable(table: pa.Table) -> list[dict[str, Any]]:
     def cell(value: pa.Scalar) -> Any:
         try:
             return value.as_py()
-        except (OverflowError, ValueError):
+        except OverflowError, ValueError:
             return f"<{value.type} out of range>"
 
     return [{name: cell(table[name][index]) for name in table.column_names} for index in range(table.num_rows)]

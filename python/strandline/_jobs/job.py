@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import TYPE_CHECKING, ClassVar, Generic, Literal
+from typing import TYPE_CHECKING, ClassVar, Literal
 
 from strandline._jobs.identity import JobId
 from strandline._jobs.run import Run, halt, running_here
-from strandline._jobs.status import StatusT
+from strandline._jobs.status import JobStatus
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from strandline._strandline import Client, Cluster
 
 
-class BaseJob(ABC, Generic[StatusT]):
+class BaseJob[StatusT: JobStatus](ABC):
     """The base class for job definitions."""
 
     _kind: ClassVar[str]

@@ -15,7 +15,7 @@ import time
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Generic, TypedDict, TypeVar
+from typing import TYPE_CHECKING, Any, TypedDict
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -65,9 +65,6 @@ class State(TypedDict, total=False):
     output_ids: dict[str, str]
 
 
-StateT = TypeVar("StateT", bound=State)
-
-
 def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     """Return the last committed checkpoint in a state topic, for any kind of job."""
     first, end = topic.scan(columns=["offset"]).ranges[0]
@@ -99,7 +96,7 @@ def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
         return None
     except errors.KafkaError:
         raise
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # The last record is not JSON, so the topic is rejected below.
         state = {}
     if state is None:
@@ -116,7 +113,7 @@ def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:
 
 
 @dataclass(frozen=True)
-class StateFormat(Generic[StateT]):
+class StateFormat[StateT: State]:
     """The checkpoint format of one kind of job."""
 
     written: int | str
@@ -155,7 +152,7 @@ class RefusedRow(errors.JobError):
         self.row = row
 
 
-class StateLog(Generic[StateT]):
+class StateLog[StateT: State]:
     """A job's transactional producer. Creating a `StateLog` fences the job's earlier producers.
 
     The first record of a micro-batch starts a transaction, and `commit` ends it. After an error, the log must be
@@ -467,7 +464,7 @@ def _owner_of(state: State | None) -> str | None:
     return None if state is None else state.get("run")
 
 
-class Ownership(Generic[StateT]):
+class Ownership[StateT: State]:
     """Tracks a run's ownership of the job state across attempts. Each attempt uses a new `StateLog`."""
 
     def __init__(self, runner: BaseRunner[Any], state_format: StateFormat[StateT], if_deleted: str) -> None:

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Protocol
 
-from strandline._jobs.status import StatusT
+from strandline._jobs.status import JobStatus
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
 
-class Reporter(Protocol[StatusT]):
+class Reporter[StatusT: JobStatus](Protocol):
     """The status and log of one run. `BaseRunner` implements this interface."""
 
     title: str

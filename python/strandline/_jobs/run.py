@@ -8,18 +8,17 @@ import logging
 import math
 import sys
 import threading
-from typing import TYPE_CHECKING, Any, Generic
+from typing import TYPE_CHECKING, Any
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline._jobs.display import html_table
-from strandline._jobs.status import StatusT
+from strandline._jobs.status import JobStatus
 from strandline.errors import ClosedError, ClusterFailedError, CorruptMessageError, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-
-    from typing_extensions import Self
+    from typing import Self
 
     from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
@@ -65,7 +64,7 @@ def _stop_all() -> None:
     halt(_RUNNING.values(), 10)
 
 
-class Run(Generic[StatusT]):
+class Run[StatusT: JobStatus]:
     """A job running in a background thread, as returned by `start`.
 
     The job runs until you call `stop()` or leave the ``with`` block. If the job fails, every method raises its error. A

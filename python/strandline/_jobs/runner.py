@@ -12,7 +12,7 @@ from abc import ABC, abstractmethod
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Generic
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -23,7 +23,7 @@ from strandline._jobs.health import RETRY, Health
 from strandline._jobs.identity import JobId
 from strandline._jobs.publisher import Publisher
 from strandline._jobs.registry import Report, Update
-from strandline._jobs.status import StatusT
+from strandline._jobs.status import JobStatus
 from strandline._jobs.topics import exists
 from strandline._jobs.tracebacks import format_chain
 from strandline._jobs.watchdog import Blockage, Obstacle, Watchdog
@@ -84,7 +84,7 @@ def _age_ms(time: float | None) -> int | None:
     return None if time is None else round((monotonic() - time) * 1000)
 
 
-class BaseRunner(ABC, Generic[StatusT]):
+class BaseRunner[StatusT: JobStatus](ABC):
     """One run of a job.
 
     Other threads may read its attributes, set `stopping`, and call `describe`, `measure_lag`, `gauges`, `catch_up` and

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from datetime import datetime, timedelta, timezone
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from datetime import UTC, datetime, timedelta
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
-    from typing_extensions import Self
+    from typing import Self
 
 
 class _Counts(NamedTuple):
@@ -92,7 +92,7 @@ class PipelineStatus(JobStatus):
         """The end of the last closed window, in UTC; `None` if no window has closed or the year exceeds 9999."""
         if self.closed is not None:
             with suppress(OverflowError):
-                return datetime(1970, 1, 1, tzinfo=timezone.utc) + timedelta(milliseconds=self.closed)
+                return datetime(1970, 1, 1, tzinfo=UTC) + timedelta(milliseconds=self.closed)
         return None
 
     def _summary(self) -> str:
@@ -108,6 +108,3 @@ class PipelineStatus(JobStatus):
         wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
         wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
         return f"{_Counts.__repr__(self)[:-1]}, used={self.used}, waiting={self.waiting}{wal}{wait})"
-
-
-StatusT = TypeVar("StatusT", bound=JobStatus)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -18,9 +18,8 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._strandline import Topic
 
-_T = TypeVar("_T")
 # Offset ranges by partition number.
-Ranges: TypeAlias = dict[int, OffsetRange]
+type Ranges = dict[int, OffsetRange]
 
 # The record metadata columns of a scan. A value field with one of these names gets the prefix `value.`.
 RECORD_COLUMNS = ("partition", "offset", "timestamp", "key", "headers")
@@ -56,7 +55,7 @@ def replicas_like(client: Connected, inputs: Iterable[str]) -> int | None:
     return factor if factor > 1 else None
 
 
-def once_known(request: Callable[[], _T], pause: Callable[[float], object]) -> _T:
+def once_known[T](request: Callable[[], T], pause: Callable[[float], object]) -> T:
     """Retry a request until a new topic is known. Apache Kafka propagates topic metadata asynchronously."""
     deadline = monotonic() + METADATA_TIMEOUT
     while monotonic() < deadline:

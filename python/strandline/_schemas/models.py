@@ -35,7 +35,7 @@ class ModelField:
             return None
         try:
             return _json_texts([self.default], "value", allow_nan=True)[0]
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return None
 
 

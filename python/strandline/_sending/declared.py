@@ -5,17 +5,17 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 from strandline._schemas import kinds
 from strandline._sending.models import ModelFields, fields_of
 from strandline._sending.reduction import MISSING, plain
 
-_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 
 # A type tag, a tag-specific string such as a time zone or class name, and a simpler value.
-_ReducedValue: TypeAlias = tuple[str, str, Any]
+type _ReducedValue = tuple[str, str, Any]
 
 
 def _nanos(duration: dt.timedelta, finer: object = None) -> int:
@@ -31,12 +31,12 @@ def reduced(value: Any) -> _ReducedValue:
             return "value", "", None
         case dt.datetime():
             parts = (value.year, value.month, value.day, value.hour, value.minute, value.second, value.microsecond)
-            since_epoch = dt.datetime(*parts, dt.timezone.utc) - _EPOCH - (value.utcoffset() or dt.timedelta())
+            since_epoch = dt.datetime(*parts, dt.UTC) - _EPOCH - (value.utcoffset() or dt.timedelta())
             return "timestamp", "" if value.tzinfo is None else "UTC", _nanos(since_epoch, value)
         case dt.date():
             return "date", "", _nanos(value - _EPOCH.date())
         case dt.time() if value.tzinfo is None:
-            return "time", "", _nanos(dt.datetime.combine(_EPOCH, value, dt.timezone.utc) - _EPOCH)
+            return "time", "", _nanos(dt.datetime.combine(_EPOCH, value, dt.UTC) - _EPOCH)
         case Decimal() if value.is_finite():
             return "digits", str(value), None
         case UUID():

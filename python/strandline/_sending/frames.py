@@ -403,7 +403,7 @@ def _convert_frame(data: object, columns: _Columns) -> object:
     elif (datasets := imported("pyarrow.dataset")) is not None and isinstance(data, datasets.Dataset):
         return _stream_dataset(data)
     elif (duckdb := imported("duckdb")) is not None and isinstance(data, duckdb.DuckDBPyRelation):
-        for message in chain.from_iterable(map(wrong_exports, data.columns, data.types)):
+        for message in chain.from_iterable(map(wrong_exports, data.columns, data.types, strict=True)):
             warnings.warn(message, stacklevel=3)
     elif isinstance(data, dict):
         raise TypeError("data is dict: write [data] for one row, or pyarrow.table(data) for a dict of columns")

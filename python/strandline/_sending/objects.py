@@ -268,7 +268,7 @@ class Typed:
         separates_nan = has_floats and self.is_nested and not self.is_json
         is_simple = len(groups) <= 1 and not may_be_text and set(map(type, cells)) <= _SINGLE
         # Fast path for cells of one simple type. Only NaN differs from itself.
-        if is_simple and not (separates_nan and any(map(operator.ne, cells, cells))):
+        if is_simple and not (separates_nan and any(map(operator.ne, cells, cells, strict=True))):
             try:
                 return self._single_type_array(
                     cells, nan_is_null=self.nan_is_null or self.is_json or float not in groups
@@ -413,7 +413,7 @@ class Typed:
 
         try:
             array = single(cells, nan_is_null)
-        except (pa.ArrowException, TypeError, ValueError):
+        except pa.ArrowException, TypeError, ValueError:
             if not self.is_json:
                 raise
             return pa.array(_json_texts(list(cells), "value", allow_nan=False), pa.json_())

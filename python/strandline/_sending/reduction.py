@@ -7,14 +7,14 @@ import json
 import sys
 from collections.abc import Mapping, ValuesView
 from decimal import Decimal
-from typing import Any, TypeAlias
+from typing import Any
 from uuid import UUID
 
 MISSING = ("NoneType", "NAType", "NaTType", "MaskedConstant")
 _INTERVALS = ("DateOffset", "relativedelta", "MonthDayNano")
 
 # A tag and its payload, as listed in `plain`. This is a plain tuple because one is built per value.
-_TaggedValue: TypeAlias = tuple[str, Any]
+type _TaggedValue = tuple[str, Any]
 
 
 def plain(value: Any, is_key: bool = False) -> _TaggedValue:
@@ -122,7 +122,7 @@ def _reduce_numpy(value: Any, is_key: bool) -> _TaggedValue:
 def _in_utc(moment: dt.datetime) -> str:
     """Format an aware datetime as ISO 8601 in UTC, even if the UTC year is outside Python's range."""
     try:
-        return moment.astimezone(dt.timezone.utc).isoformat().replace("+00:00", "Z")
+        return moment.astimezone(dt.UTC).isoformat().replace("+00:00", "Z")
     except OverflowError:
         utc = moment.replace(year=2001, tzinfo=None) - (moment.utcoffset() or dt.timedelta())
         return f"{'0000' if moment.year == 1 else '+10000'}{utc.isoformat()[4:]}Z"

@@ -123,7 +123,7 @@ def is_view(client: Readable, topic: str, known: Collection[str]) -> bool:
         return False
     try:
         return str(state_of(client, topic).get("format")).startswith("view-")
-    except (TopicAuthorizationFailedError, UnknownTopicOrPartitionError):
+    except TopicAuthorizationFailedError, UnknownTopicOrPartitionError:
         # A client that reads a job's output may not have access to its checkpoint: see `reject_hidden_view`.
         return False
 
@@ -163,7 +163,7 @@ def _is_state_forbidden(client: Connected, job: str, known: Collection[str]) -> 
             client.admin().describe_topics([state_topic_of(job)])
     except TopicAuthorizationFailedError:
         return True
-    except (UnknownTopicOrPartitionError, InvalidTopicError):
+    except UnknownTopicOrPartitionError, InvalidTopicError:
         pass
     return False
 
@@ -172,7 +172,7 @@ def state_of(client: Readable, job: str) -> dict[str, Any]:
     """Return a job's last checkpoint, or an empty dict if there is none, as when the topic belongs to the user."""
     try:
         state: object = last_record(client.topic(state_topic_of(job)))
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return {}
     return state if isinstance(state, dict) else {}
 

@@ -113,7 +113,7 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
     """Raise an error that suggests similar topics, unless DuckDB can resolve the table itself, such as a file."""
     try:
         connection.sql(f"FROM {quoted(*name)}")
-    except (duckdb.CatalogException, duckdb.BinderException):
+    except duckdb.CatalogException, duckdb.BinderException:
         if (reason := why_missing(client, name, known_topics)) is not None:
             raise UnknownTopicOrPartitionError(reason) from None
 
@@ -168,7 +168,7 @@ def _check_permission(client: Readable, name: Name, known_topics: Collection[str
             continue
         try:
             client.admin().describe_topics([topic])
-        except (UnknownTopicOrPartitionError, InvalidTopicError):
+        except UnknownTopicOrPartitionError, InvalidTopicError:
             continue
         except TopicAuthorizationFailedError:
             raise TopicAuthorizationFailedError(

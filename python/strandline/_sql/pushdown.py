@@ -209,7 +209,7 @@ class Pushdown:
             text = syntax.select_sql(self._connection, select_list=[expression])
             value = execute(f"SELECT {converted} FROM ({text}) constants(constant)", params).fetchall()[0][0]
             return value // 1000 if is_time else int(value)
-        except (self._duckdb.Error, TypeError, ValueError):
+        except self._duckdb.Error, TypeError, ValueError:
             # Leave it to the query itself to report an invalid constant.
             return None
 

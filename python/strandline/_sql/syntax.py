@@ -52,7 +52,8 @@ class Token(NamedTuple):
 def tokens(duckdb: Any, query: str) -> Iterator[Token]:
     """Yield the tokens of a query, without its comments."""
     data = query.encode()
-    for (start, kind), (end, _) in pairwise([*duckdb.tokenize(query), (len(data), None)]):
+    boundaries: list[tuple[int, Any]] = [*duckdb.tokenize(query), (len(data), None)]
+    for (start, kind), (end, _) in pairwise(boundaries):
         # Some DuckDB versions do not tokenize comments, so the token's text may include a trailing comment.
         text = data[start:end].decode()
         if kind.name == "string_const":

@@ -68,5 +68,5 @@ class Converter:
                     expressions[name] = f"CAST({quoted(name)} AS {table.sql_types[name]})"
             schema = pa.schema(map(table.schema.field, texts.column_names))
             return self.convert(texts, expressions).cast(schema)
-        except (JobError, ValueError, pa.ArrowException):
+        except JobError, ValueError, pa.ArrowException:
             return None

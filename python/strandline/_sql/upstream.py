@@ -31,7 +31,7 @@ def is_captured(client: Connected, topic: str) -> bool:
     capture, dot, _ = topic.partition(".")
     try:
         state = last_record(client.topic(state_topic_of(capture))) if dot else None
-    except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):
+    except errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError:
         return False
     return isinstance(state, dict) and state.get("format") in (FORMAT.written, *FORMAT.earlier)
 
@@ -53,7 +53,7 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
         if not has_markers:
             return None
         state = last_record(state_topic)
-    except (errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError):
+    except errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError:
         return None
 
     if not isinstance(state, dict) or state.get("format") != FORMAT.written:

@@ -18,7 +18,7 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from queue import Empty, SimpleQueue
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from strandline._base.clock import monotonic
 from strandline._base.system import after_fork
@@ -26,7 +26,6 @@ from strandline._base.system import after_fork
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
 
-T = TypeVar("T")
 
 LOG = logging.getLogger("strandline")
 # Maximum time that a loop waits before checking the stop flags, in seconds.
@@ -173,7 +172,7 @@ def _restore_sigterm_action(handler: _SigtermHandler, control: Control) -> None:
             signal.raise_signal(signal.SIGTERM)
 
 
-def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Return the result of a coroutine that never suspends."""
     try:
         coroutine.send(None)

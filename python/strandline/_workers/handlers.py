@@ -66,7 +66,7 @@ def check(handler: Any, *, is_async: bool, is_batched: bool) -> None:
 
     try:
         signature = inspect.signature(handler, follow_wrapped=False)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         # Some built-in functions have no signature.
         return
     try:

@@ -19,7 +19,7 @@ import re
 import zlib
 from contextlib import nullcontext
 from itertools import accumulate, pairwise
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from strandline._strandline import _offset_ranges
 from strandline._workers.offset_set import OffsetSet
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from strandline._strandline import Message
 
 # An inclusive range of consecutive offsets.
-Range: TypeAlias = tuple[int, int]
+type Range = tuple[int, int]
 
 MAX_OFFSET = 1 << 63
 PLAIN = "done:"
@@ -272,7 +272,7 @@ def decode_done_ranges(committed: CommittedOffset) -> list[Range]:
             compressed = base64.b64decode(text.removeprefix(DEFLATED))
             distances = zlib.decompressobj().decompress(compressed, MAX_INFLATED_BYTES)
             bounds = list(accumulate(map(int, distances.split(b","))))
-        except (ValueError, zlib.error):
+        except ValueError, zlib.error:
             return []
 
     # Valid bounds come in pairs, and never decrease.

@@ -12,7 +12,7 @@ import logging
 import math
 from contextvars import ContextVar
 from enum import Enum
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from strandline._base.clock import monotonic
 from strandline._workers.control import TICK
@@ -22,14 +22,14 @@ from strandline._workers.outage import FAILURES_TO_PAUSE, OutageDetector
 from strandline._workers.pause import Pause, outage_retry_delay
 from strandline._workers.read_ahead import ReadAhead
 from strandline._workers.reporting import FailureLog, batch_location, describe
-from strandline._workers.schedule import M, Ownership, Schedule, Stage
+from strandline._workers.schedule import Ownership, Schedule, Stage
 from strandline.errors import ClosedError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from contextlib import AbstractContextManager
 
-    from strandline._strandline import HandlerMeter
+    from strandline._strandline import HandlerMeter, Message
     from strandline._workers.control import Control
     from strandline._workers.rules import Rules
     from strandline._workers.schedule import Task
@@ -39,9 +39,8 @@ LOG = logging.getLogger("strandline")
 # The messages that the current handler is processing.
 CURRENT_MESSAGES: ContextVar[list[Any] | None] = ContextVar("strandline_messages", default=None)
 
-T = TypeVar("T")
 # The numbers of done and failed messages. This is a plain tuple because one may be built per message.
-DoneAndFailedCounts: TypeAlias = tuple[int, int]
+type DoneAndFailedCounts = tuple[int, int]
 # After this many failures in a row, splitting a batch is pointless until a call succeeds.
 FAILURES_TO_STOP_SPLITTING = 20
 
@@ -67,7 +66,7 @@ SUCCEEDED = Attempt(Verdict.DONE)
 INTERRUPTED = Attempt(Verdict.RETRY)
 
 
-class Outcomes(Protocol[T]):
+class Outcomes[T](Protocol):
     """Callbacks for the result of a handler. In threaded mode, the coroutines block instead of suspending."""
 
     #: The `_identity()` of the consumer or queue, which spans name.
@@ -98,7 +97,7 @@ class Outcomes(Protocol[T]):
         """Prepare to run a message in isolation, because it may crash the process."""
 
 
-class Pool(Generic[M]):
+class Pool[M: Message]:
     """State shared by both pool types. It is protected by a lock (threads) or by the event loop (tasks)."""
 
     is_async: bool

@@ -34,7 +34,7 @@ from strandline.types import CommittedOffset, TopicPartition
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
-    from typing import Literal, TypeAlias
+    from typing import Literal
 
     from strandline._base.partitions import Partition
     from strandline._strandline import Consumer
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from strandline.types import ProcessResult
     from strandline.typing import ExceptionClasses
 
-    _Order: TypeAlias = Literal["key", "partition", "none"]
-    _Change: TypeAlias = Literal["assigned", "revoked", "lost"]
+    type _Order = Literal["key", "partition", "none"]
+    type _Change = Literal["assigned", "revoked", "lost"]
 
 LOG = logging.getLogger("strandline")
 # Offset commit interval, in seconds.

@@ -6,11 +6,12 @@ messages are blocked behind slow or failing ones. Each partition is then limited
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic
+from typing import TYPE_CHECKING
 
-from strandline._workers.schedule import MAX_BYTES, M
+from strandline._workers.schedule import MAX_BYTES
 
 if TYPE_CHECKING:
+    from strandline._strandline import Message
     from strandline._workers.rules import Rules
     from strandline._workers.schedule import Schedule
 
@@ -20,7 +21,7 @@ MAX_EXTRA_MESSAGES = 100_000
 EXTENDED_BYTES_FACTOR = 2
 
 
-class ReadAhead(Generic[M]):
+class ReadAhead[M: Message]:
     """The limits on a pool's unfinished messages. Not thread-safe."""
 
     def __init__(self, schedule: Schedule[M], rules: Rules, ahead: int) -> None:

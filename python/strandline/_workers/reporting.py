@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Message
     from strandline._workers.failures import Failure
-    from strandline._workers.schedule import M, Schedule, Task
+    from strandline._workers.schedule import Schedule, Task
 
 LOG = logging.getLogger("strandline")
 # The maximum number of warnings per exception type in each window, and the window's length in seconds.
@@ -54,7 +54,7 @@ def batch_location(messages: Sequence[Message]) -> str:
     return first if len(messages) == 1 else f"a batch of {len(messages)} messages that starts with {first}"
 
 
-def most_retried(tasks: Iterable[Task[M]]) -> Task[M]:
+def most_retried[M: Message](tasks: Iterable[Task[M]]) -> Task[M]:
     """Return the task that has failed most often, which is the most likely to hold the others up."""
     return max(tasks, key=lambda task: task.history.used_attempts + task.history.outage_failures)
 
@@ -72,7 +72,7 @@ class FailureLog:
         self._quiet_until: dict[str, float] = {}
         self._has_logged_pause = False
 
-    def log_failure(self, task: Task[M], failure: Failure) -> None:
+    def log_failure[M: Message](self, task: Task[M], failure: Failure) -> None:
         """Log a failed call. The first exception for a message or batch is a warning with its traceback."""
         # Outages and fatal errors have their own log messages.
         if failure.kind in (FailureKind.OUTAGE, FailureKind.SUSPECTED_OUTAGE, FailureKind.FATAL):
@@ -102,7 +102,7 @@ class FailureLog:
         note = "; similar errors are logged at INFO level for up to a minute" if count == MAX_TRACEBACKS else ""
         LOG.warning("%s: %s%s", text, describe(error), note, exc_info=error)
 
-    def log_pause(self, task: Task[M], error: Exception, paused_seconds: float) -> None:
+    def log_pause[M: Message](self, task: Task[M], error: Exception, paused_seconds: float) -> None:
         """Log a call that failed because of an outage.
 
         The start of a pause is a warning with a traceback. Later failures cause a periodic reminder, or an INFO
@@ -133,7 +133,7 @@ class FailureLog:
         self._has_logged_pause = False
         LOG.log(level, "resumed after a pause of %.1f s", paused_seconds)
 
-    def log_slow_handlers(self, schedule: Schedule[M]) -> None:
+    def log_slow_handlers[M: Message](self, schedule: Schedule[M]) -> None:
         """Log the handlers that have been running for a long time, for example because a dependency is frozen."""
         now = monotonic()
         slow = [task for task in schedule.running.copy() if now - task.started_at >= SLOW_HANDLER]
@@ -147,7 +147,7 @@ class FailureLog:
                 len(slow),
             )
 
-    def log_full_read_ahead(self, schedule: Schedule[M]) -> None:
+    def log_full_read_ahead[M: Message](self, schedule: Schedule[M]) -> None:
         """Explain why the pool reads nothing, although a worker is idle."""
         if self.is_due("full read-ahead"):
             LOG.warning(
@@ -199,7 +199,7 @@ class HandlerWait:
         """The time since `warn_if_due` last saw a running handler."""
         return monotonic() - self._last_busy_at
 
-    def warn_if_due(self, schedule: Schedule[M]) -> None:
+    def warn_if_due[M: Message](self, schedule: Schedule[M]) -> None:
         """Log what is being waited for, if a warning is due."""
         now = monotonic()
         running = list(schedule.running)

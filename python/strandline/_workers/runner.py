@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, Generic, NoReturn
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from strandline._base.progress import counted
 from strandline._workers.control import DEADLINE, LOG, TICK, Supervisor, complete, terminable
 from strandline._workers.dead_letters import DeadLetters
 from strandline._workers.exiting import RunningCall, suspend_if_overdue, suspend_task_if_exiting
 from strandline._workers.reporting import HandlerWait, describe, location
-from strandline._workers.schedule import M
 from strandline._workers.sigterm_exit import exit_hooks_after_sigterm
 from strandline._workers.task_pool import TaskPool
 from strandline._workers.thread_pool import ThreadPool
@@ -19,14 +18,14 @@ from strandline.types import ProcessResult
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline._strandline import HandlerMeter
+    from strandline._strandline import HandlerMeter, Message
     from strandline._workers.control import Control
     from strandline._workers.pool import Pool
     from strandline._workers.rules import Rules
     from strandline.scan import Progress
 
 
-class Runner(Generic[M]):
+class Runner[M: Message]:
     """One call of `process` or `process_batches`. Also implements `Outcomes` for its pool."""
 
     def __init__(self, rules: Rules, control: Control, meter: HandlerMeter, *, is_async: bool, ahead: int = 0) -> None:

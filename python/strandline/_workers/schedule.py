@@ -21,7 +21,7 @@ from collections import Counter, deque
 from dataclasses import dataclass, replace
 from enum import Enum
 from itertools import accumulate, compress, islice
-from typing import TYPE_CHECKING, Generic, NamedTuple, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._strandline import _total_size
 
@@ -30,9 +30,8 @@ if TYPE_CHECKING:
 
     from strandline._strandline import Message
 
-M = TypeVar("M", bound="Message")
 # Messages with the same ordering key run in order. A message whose key is `None` waits for no other message.
-OrderingKey: TypeAlias = int | None
+type OrderingKey = int | None
 
 # The longest wait that `seconds_until_due` returns, in seconds. `max_wait` may be longer than a lock's timeout can be.
 MAX_IDLE_WAIT = 60.0
@@ -40,7 +39,7 @@ MAX_IDLE_WAIT = 60.0
 MAX_BYTES = 32 << 20
 
 
-def no_ordering_keys(messages: list[M]) -> list[OrderingKey]:
+def no_ordering_keys[M: Message](messages: list[M]) -> list[OrderingKey]:
     """Return the ordering keys of messages that can run in any order."""
     return [None] * len(messages)
 
@@ -74,7 +73,7 @@ class FailureHistory(NamedTuple):
     last_failed_at: float = math.inf
 
 
-class Task(Generic[M]):
+class Task[M: Message]:
     """Messages that the handler processes in one call. The defaults are class attributes, which keeps a task cheap."""
 
     stage = Stage.NEW
@@ -96,7 +95,7 @@ class Task(Generic[M]):
 
 
 @dataclass(frozen=True)
-class Retry(Generic[M]):
+class Retry[M: Message]:
     """A failed task's next attempt. Retries that are due at the same time run in the order of their `sequence`."""
 
     due_at: float
@@ -107,7 +106,7 @@ class Retry(Generic[M]):
         return (self.due_at, self.sequence) < (other.due_at, other.sequence)
 
 
-class Schedule(Generic[M]):
+class Schedule[M: Message]:
     """Chooses the next messages to process. Not thread-safe."""
 
     def __init__(
@@ -437,11 +436,11 @@ class Schedule(Generic[M]):
         return kept
 
 
-def _task_of(messages: list[M], keys: list[OrderingKey]) -> Task[M]:
+def _task_of[M: Message](messages: list[M], keys: list[OrderingKey]) -> Task[M]:
     return Task(messages, keys, _total_size(messages))
 
 
-def _part_of(task: Task[M], messages: list[M], keys: list[OrderingKey]) -> Task[M]:
+def _part_of[M: Message](task: Task[M], messages: list[M], keys: list[OrderingKey]) -> Task[M]:
     """Return a task with some messages of another. A single message gets its own attempts."""
     part = _task_of(messages, keys)
     part.stage = Stage.RETRIED
@@ -450,7 +449,7 @@ def _part_of(task: Task[M], messages: list[M], keys: list[OrderingKey]) -> Task[
     return part
 
 
-def _selection_of(task: Task[M], is_selected: list[bool]) -> Task[M]:
+def _selection_of[M: Message](task: Task[M], is_selected: list[bool]) -> Task[M]:
     return _part_of(task, list(compress(task.messages, is_selected)), list(compress(task.keys, is_selected)))
 
 

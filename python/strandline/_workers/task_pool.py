@@ -11,12 +11,11 @@ from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK
 from strandline._workers.handlers import await_for, traced
 from strandline._workers.pool import CURRENT_MESSAGES, SUCCEEDED, Pool
-from strandline._workers.schedule import M
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline._strandline import HandlerMeter
+    from strandline._strandline import HandlerMeter, Message
     from strandline._workers.control import Control
     from strandline._workers.pool import Attempt, Outcomes
     from strandline._workers.rules import Rules
@@ -64,7 +63,7 @@ class _AsyncCondition:
         return True
 
 
-class TaskPool(Pool[M]):
+class TaskPool[M: Message](Pool[M]):
     """A pool of tasks in the running event loop."""
 
     is_async = True

@@ -9,19 +9,18 @@ from strandline._base.clock import monotonic
 from strandline._workers.control import CURRENT, TICK, complete
 from strandline._workers.handlers import traced, wait_for
 from strandline._workers.pool import CURRENT_MESSAGES, INTERRUPTED, SUCCEEDED, Pool
-from strandline._workers.schedule import M
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline._strandline import HandlerMeter
+    from strandline._strandline import HandlerMeter, Message
     from strandline._workers.control import Control
     from strandline._workers.pool import Attempt, Outcomes
     from strandline._workers.rules import Rules
     from strandline._workers.schedule import Task
 
 
-class ThreadPool(Pool[M]):
+class ThreadPool[M: Message](Pool[M]):
     """A pool of threads."""
 
     is_async = False

@@ -156,7 +156,7 @@ class Explorer:
                 return self._collect_work(trial)
         return []
 
-    def _run_schedule(self, schedule: Schedule) -> Generator[_FinishedRun | None, None, None]:
+    def _run_schedule(self, schedule: Schedule) -> Generator[_FinishedRun | None]:
         """Yield `None` for each tick of a run, and then its result."""
         with self._new_trial() as trial:
             yield from trial.play(schedule)

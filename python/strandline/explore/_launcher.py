@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from multiprocessing import Pipe
 from types import CodeType
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline.explore._report import ExplorationError
 from strandline.explore._server import INSIDE
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from strandline.explore._tracer import LaunchRequest
 
-Program: TypeAlias = Callable[..., object] | Sequence[str | os.PathLike[str]]
+type Program = Callable[..., object] | Sequence[str | os.PathLike[str]]
 
 # How long the server may take to import the program, in seconds.
 _IMPORT_TIMEOUT = 120.0
@@ -141,7 +141,7 @@ class Launcher:
             raise ExplorationError(f"importing the program timed out after {_IMPORT_TIMEOUT:g} s")
         try:
             self._is_ready = self._pipe.recv()
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             self._server.wait(_IMPORT_TIMEOUT)
         self.check()
 

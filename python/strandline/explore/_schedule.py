@@ -14,9 +14,9 @@ instance of the program, and refer to the instance that receives the fault.
 from __future__ import annotations
 
 import re
-from typing import Literal, NamedTuple, TypeAlias
+from typing import Literal, NamedTuple
 
-Kind: TypeAlias = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse"]
+type Kind = Literal["stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse"]
 
 # In search order, with the most reproducible kinds first.
 KINDS: tuple[Kind, ...] = ("stall", "hold", "lose", "kill", "kill-after", "zombie", "raise", "refuse")
@@ -25,7 +25,7 @@ COMMITS = ("OffsetCommit", "TxnOffsetCommit")
 # The APIs whose requests are crash points.
 WRITES = ("Produce", *COMMITS, "InitProducerId", "AddPartitionsToTxn", "AddOffsetsToTxn", "EndTxn", "ShareAcknowledge")
 # A source file and line number.
-SourceLine: TypeAlias = tuple[str, int]
+type SourceLine = tuple[str, int]
 
 
 class Line(NamedTuple):
@@ -68,7 +68,7 @@ class Commit(NamedTuple):
         return f"{self.api}:{self.topic}[{self.partition}]@{self.offset}"
 
 
-Point: TypeAlias = Line | Nth | Commit
+type Point = Line | Nth | Commit
 
 
 class Fault(NamedTuple):
@@ -81,7 +81,7 @@ class Fault(NamedTuple):
         return f"{self.kind}:{self.point}"
 
 
-Schedule: TypeAlias = tuple[Fault, ...]
+type Schedule = tuple[Fault, ...]
 
 
 def name_of(schedule: Schedule) -> str:

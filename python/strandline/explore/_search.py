@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from itertools import chain, zip_longest
 from pathlib import PurePath
-from typing import TYPE_CHECKING, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline.explore._schedule import AT_LINES, KINDS, Commit, Fault, Line, Nth
 
@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from strandline.explore._schedule import Kind, Point, Schedule, SourceLine
 
-T = TypeVar("T")
 
 # The maximum number of executions reported per line. A line that reaches this limit is not steady.
 MAX_HITS = 50
@@ -141,5 +140,5 @@ def pairs(
     return _interleave([[(*first, second) for second in singles(points, kinds, working)] for first, points in firsts])
 
 
-def _interleave(lists: Iterable[Sequence[T]]) -> list[T]:
+def _interleave[T](lists: Iterable[Sequence[T]]) -> list[T]:
     return [item for items in zip_longest(*lists) for item in items if item is not None]

@@ -235,7 +235,7 @@ def takes_run(program: Any) -> bool:
     try:
         signature = inspect.signature(program)
         [name] = signature.bind(None).arguments
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False
 
     first = signature.parameters[name]

@@ -21,7 +21,7 @@ import traceback
 from collections import Counter
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn, TypeAlias
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NoReturn
 
 from strandline.explore import _tasks as tasks
 from strandline.explore._schedule import Line
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _LIBRARIES = Path(sysconfig.get_path("stdlib")).resolve(), Path(__file__).resolve().parents[1]
 
 # A source file, a line number, and whether only executions that process a record are counted.
-_HitKey: TypeAlias = tuple[str, int, bool]
+type _HitKey = tuple[str, int, bool]
 
 
 class LaunchRequest(NamedTuple):

@@ -6,10 +6,10 @@ import dataclasses
 from collections import Counter
 from collections.abc import Hashable, Iterable, Mapping, Set as AbstractSet
 from numbers import Number
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
-Expectation: TypeAlias = Literal["at_least_once", "at_most_once", "exactly_once"]
-Verdict: TypeAlias = Literal["clean", "lost", "doubled", "changed", "stuck", "not reached"]
+type Expectation = Literal["at_least_once", "at_most_once", "exactly_once"]
+type Verdict = Literal["clean", "lost", "doubled", "changed", "stuck", "not reached"]
 
 EXPECTATIONS = ("at_least_once", "at_most_once", "exactly_once")
 _NAN = object()

@@ -118,7 +118,7 @@ def _has_linked(path: Path, content: bytes) -> bool:
     """Write an unnamed `O_TMPFILE` file and link it at `path`. Return `False` if that is not supported."""
     try:
         descriptor = os.open(path.parent, os.O_WRONLY | os.O_TMPFILE, 0o666)
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False
 
     with os.fdopen(descriptor, "wb") as file:

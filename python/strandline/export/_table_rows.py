@@ -113,7 +113,7 @@ class TableRows:
     def _complete(self, batch: pa.RecordBatch) -> pa.Table:
         try:
             rows = self._storable_rows(batch)
-        except (JobError, ValueError):
+        except JobError, ValueError:
             for name in self._source_columns:
                 self._check_column(batch, name)
             raise

@@ -17,8 +17,7 @@ from strandline.mapping._formats import Formats
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Hashable, ItemsView, Iterator, ValuesView
-
-    from typing_extensions import Self
+    from typing import Self
 
     from strandline._base.clients import Connected
     from strandline.mapping._latest import Record

@@ -101,7 +101,7 @@ class Formats:
             return message
         except errors.KafkaError:
             raise
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             return message
 
     def _decoded_value(self, record: DecodedRecord) -> object:
@@ -120,7 +120,7 @@ class Formats:
         if key_format in _NUMBERS:
             try:
                 return _NUMBERS[key_format].pack(key)
-            except (struct.error, OverflowError):
+            except struct.error, OverflowError:
                 raise TypeError(f"the key is {key!r}: it must be bytes or a number that fits {key_format}") from None
         if isinstance(key, str):
             return key.encode()

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from strandline._strandline import Message
 
-Attributes: TypeAlias = dict[str, Any]
+type Attributes = dict[str, Any]
 #: The result of a client's `_identity()`: its client ID, first bootstrap server and consumer group.
-ClientIdentity: TypeAlias = tuple[str, tuple[str, int] | None, str | None]
+type ClientIdentity = tuple[str, tuple[str, int] | None, str | None]
 
 TOPIC = "messaging.destination.name"
 PARTITION = "messaging.destination.partition.id"

@@ -6,14 +6,13 @@ to the generator reveals the `break` immediately, in the task whose context must
 
 from __future__ import annotations
 
-import gc
 import inspect
 import sys
 
 
 def running_async_generators() -> list[object]:
     """Return the async generators on the caller's stack."""
-    generators = []
+    generators: list[object] = []
     frame = sys._getframe().f_back
     while frame is not None:
         if frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:

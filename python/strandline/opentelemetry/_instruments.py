@@ -106,8 +106,11 @@ def _create_instruments(provider: MeterProvider) -> ClientSet:
     clients = ClientSet()
     meter = provider.get_meter("strandline", __version__)
     for metric in METRICS:
-        create = meter.create_observable_counter if metric.is_counter else meter.create_observable_gauge
-        create(metric.opentelemetry_name, [partial(_observe, clients, metric)], description=metric.description)
+        callbacks = [partial(_observe, clients, metric)]
+        if metric.is_counter:
+            meter.create_observable_counter(metric.opentelemetry_name, callbacks, description=metric.description)
+        else:
+            meter.create_observable_gauge(metric.opentelemetry_name, callbacks, description=metric.description)
     return clients
 
 

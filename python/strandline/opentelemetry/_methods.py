@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 from strandline._base.tracing import IS_UNTRACED
 from strandline._strandline import AsyncConsumer, AsyncProducer, Consumer, Delivery, Message, Producer
@@ -18,7 +18,7 @@ from strandline.opentelemetry._spans import Spans
 from strandline.queue import AsyncQueue, Queue
 
 Method = Callable[..., Any]
-_Receiver: TypeAlias = Consumer | AsyncConsumer | Queue | AsyncQueue
+type _Receiver = Consumer | AsyncConsumer | Queue | AsyncQueue
 
 
 class TracedMethod(NamedTuple):

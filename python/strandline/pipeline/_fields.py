@@ -216,7 +216,7 @@ def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:
     """Return a scan's field with its inferred null types and Avro union branch metadata restored."""
     kind = inferred.type if pa.types.is_null(inferred.type) else shown.type
     if pa.types.is_struct(kind):
-        kind = pa.struct([*map(as_inferred, kind, inferred.type)])
+        kind = pa.struct([*map(as_inferred, kind, inferred.type, strict=False)])
     elif pa.types.is_list(kind):
         kind = pa.list_(as_inferred(kind.value_field, inferred.type.value_field))
     return (inferred.with_name(shown.name) if _is_branch(inferred) else shown).with_type(kind)

@@ -53,7 +53,7 @@ class Grid:
 
     @property
     def _zone(self) -> dt.tzinfo:
-        return dt.timezone.utc if self.zone is None else ZoneInfo(self.zone)
+        return dt.UTC if self.zone is None else ZoneInfo(self.zone)
 
     @property
     def _first_day(self) -> int:
@@ -61,7 +61,7 @@ class Grid:
         return _EPOCH - 3 if self.size % (7 * DAY) == 0 else _EPOCH
 
     def _window_index(self, time: int) -> int:
-        instant = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc) + dt.timedelta(milliseconds=time)
+        instant = dt.datetime(1970, 1, 1, tzinfo=dt.UTC) + dt.timedelta(milliseconds=time)
         day = instant.astimezone(self._zone)
         if self.months:
             index = ((day.year - 1970) * 12 + day.month - 1) // self.months

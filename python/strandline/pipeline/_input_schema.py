@@ -426,7 +426,7 @@ class InputSchema:
     def field_columns(self) -> pa.Schema:
         """Return the known value fields, renamed to their column names."""
         fields = list(self.fields or ())
-        return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields])))
+        return pa.schema(map(pa.Field.with_name, fields, column_names([field.name for field in fields]), strict=True))
 
 
 def search_all(schemas: Iterable[InputSchema]) -> bool:

@@ -29,7 +29,7 @@ def for_schema(table: pa.Table, value_format: str) -> pa.Table:
     """Return a result with the field metadata that `value_format` requires."""
     if value_format == "json":
         return table
-    fields = [_marked(field, _RESULT) for field in map(_with_fractions, table.schema, table.columns)]
+    fields = [_marked(field, _RESULT) for field in map(_with_fractions, table.schema, table.columns, strict=True)]
     marked = map(_as_inferred, fields) if value_format == "json-schema" else fields
     return pa.Table.from_arrays(table.columns, schema=pa.schema(marked))
 
@@ -116,7 +116,7 @@ def _with_fractions(field: pa.Field, cells: Any) -> pa.Field:
         parts = (
             pa.chunked_array([chunk[index] for chunk in chunks], child.type) for index, child in enumerate(data_type)
         )
-        return field.with_type(pa.struct([*map(_with_fractions, data_type, parts)]))
+        return field.with_type(pa.struct([*map(_with_fractions, data_type, parts, strict=True)]))
     if pa.types.is_list(data_type) or pa.types.is_large_list(data_type):
         item = _with_fractions(data_type.value_field, pc.list_flatten(cells))
         return field.with_type(pa.list_(item) if pa.types.is_list(data_type) else pa.large_list(item))

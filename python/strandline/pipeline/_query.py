@@ -332,7 +332,7 @@ class Query:
         except self._retyping_errors() as error:
             if (retried := self._retry_with_text_casts(inputs, untyped_paths)) is None:
                 if isinstance(error, column_errors()):
-                    error.__notes__ = [*getattr(error, "__notes__", []), untyped.advice(untyped_paths)]  # type: ignore[attr-defined]
+                    error.add_note(untyped.advice(untyped_paths))
                 raise
             results = retried
             was_cast_to_text = True

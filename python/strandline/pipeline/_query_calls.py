@@ -104,7 +104,7 @@ class QueryCalls:
             # The missing column may be a field that the schema sample did not contain. Search all records, and retry.
             if isinstance(error, column_errors()) and search_all(reader.schema for reader in self._readers.values()):
                 return self._run_call(call, failure_note)
-            error.__notes__ = [*getattr(error, "__notes__", []), failure_note]  # type: ignore[attr-defined]
+            error.add_note(failure_note)
             raise QueryFailed(error) from None
 
         if not self.has_called_query and self._saved_partitions and (count := self.batching_check.rows_to_reread(call)):

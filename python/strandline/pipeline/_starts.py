@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from strandline.pipeline._inputs import Reader
     from strandline.pipeline._specs import Spec
 
-_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+_EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 
 
 def _to_datetime(millis: int) -> dt.datetime:
@@ -203,7 +203,7 @@ def first_ranges(
 
 
 def _warn_of_skipped(spec: Spec, readers: Mapping[str, Reader], start: Start, ranges: Mapping[str, Ranges]) -> None:
-    is_ahead = bool(start.ahead) or _to_datetime(start.since) > dt.datetime.now(dt.timezone.utc)
+    is_ahead = bool(start.ahead) or _to_datetime(start.since) > dt.datetime.now(dt.UTC)
     if spec.window is None:
         return
 

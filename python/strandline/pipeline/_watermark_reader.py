@@ -36,7 +36,7 @@ class WatermarkReader:
 
         try:
             return self._read_new_records()
-        except (errors.UnknownTopicOrPartitionError, errors.InvalidTopicError):
+        except errors.UnknownTopicOrPartitionError, errors.InvalidTopicError:
             pass
         except errors.TopicAuthorizationFailedError:
             self._is_denied = True

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._watermarks import WatermarkRecord
 
-_T = TypeVar("_T")
 
 # Rejected rows above this size in bytes are written without their data, because JSON can be six times larger.
 MAX_REJECTED_ROW_BYTES = 128 << 10
@@ -111,7 +110,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
         self._cleared_outputs: list[str] = []
         super().__init__(spec.job, client, FORMAT, pause, [rows.topic for rows in spec.rows.values()])
 
-    def once_known(self, request: Callable[[], _T]) -> _T:
+    def once_known[T](self, request: Callable[[], T]) -> T:
         """Retry a request until a new topic is known, because Apache Kafka propagates metadata asynchronously."""
         return topics.once_known(request, self.pause)
 

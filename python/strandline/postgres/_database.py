@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 from contextlib import closing, contextmanager, suppress
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 import psycopg
 from psycopg.conninfo import conninfo_to_dict
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from strandline._base.clients import Connected
     from strandline._jobs.identity import JobId
 
-Connection: TypeAlias = psycopg.Connection[tuple[Any, ...]]
+type Connection = psycopg.Connection[tuple[Any, ...]]
 
 # Without these, a connection to an unreachable host would hang for hours. The URL can override them.
 _NETWORK = {"connect_timeout": "10", "keepalives_idle": "30", "keepalives_interval": "10", "keepalives_count": "3"}

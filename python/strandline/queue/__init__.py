@@ -27,8 +27,7 @@ from strandline.errors import InvalidRequestError
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
     from types import TracebackType
-
-    from typing_extensions import Self
+    from typing import Self
 
     from strandline._strandline import NativeQueue, QueueMessage
     from strandline.queue._runner import QueueRunner

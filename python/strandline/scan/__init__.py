@@ -33,10 +33,10 @@ from strandline.scan._warnings import warn_incomplete_ranges
 if TYPE_CHECKING:
     import datetime
     from collections.abc import Callable, Mapping, Sequence
+    from typing import Self
 
     import dask.dataframe
     import pyarrow
-    from typing_extensions import Self
 
     from strandline._strandline import NativeScan
 

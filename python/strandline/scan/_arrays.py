@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import TRUE
-
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 

@@ -189,5 +189,5 @@ def _pyarrow_constant(text: str) -> int | None:
     if not match:
         return None
 
-    moment = dt.datetime.strptime(match[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=dt.timezone.utc)
+    moment = dt.datetime.strptime(match[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=dt.UTC)
     return int(moment.timestamp()) * 1000 + int(match[2] or 0)

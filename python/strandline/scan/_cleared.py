@@ -28,7 +28,7 @@ def offsets(topic: Topic, records: NativeScan) -> dict[int, int]:
     try:
         marks = topic._sibling(f"{topic.name}-watermarks").scan(columns=["key", "value"]).to_pyarrow()
         values = [text for key, text in zip(*marks.to_pydict().values(), strict=True) if key == KEY.encode()]
-    except (KafkaError, ImportError):
+    except KafkaError, ImportError:
         return {}
 
     marker = json.loads(values[-1]) if values and values[-1] else {}

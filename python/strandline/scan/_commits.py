@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import warnings
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from strandline._base.progress import reported
 from strandline.errors import InvalidRequestError, OffsetOutOfRangeError
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeBatch, NativeBatches, NativeScan
 
 # A partition number, start offset and end offset, as in `NativeScan.ranges`.
-_PartitionRange: TypeAlias = tuple[int, int, int]
+type _PartitionRange = tuple[int, int, int]
 
 _forks = 0
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import operator
 import sys
-from typing import TYPE_CHECKING, SupportsIndex, TypeAlias
+from typing import TYPE_CHECKING, SupportsIndex
 
 from strandline._base.optional import needs
 from strandline.scan import _reading as reading
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
 
 # A record's timestamp (-1 if it has none), and its offset.
-_TimeAndOffset: TypeAlias = tuple[int, int]
+type _TimeAndOffset = tuple[int, int]
 
 
 class UncheckedEnds(dict[int, int]):

@@ -57,7 +57,7 @@ def _has_registered_schema(scan: NativeScan) -> bool:
             f'could not check {scan.topic} for a registered schema (value_format="binary" skips the check): {error}',
         )
         raise
-    except (InvalidRecordError, ValueError):
+    except InvalidRecordError, ValueError:
         # Raw bytes can resemble a format without being valid in it.
         return False
     return first.formats[1] in ("schema", "debezium")

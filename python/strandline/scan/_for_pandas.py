@@ -43,7 +43,7 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
     options = {"split_blocks": True, "integer_object_nulls": True, **options, "self_destruct": False}
     try:
         frame = plain_columns.to_pandas(**options)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         # A date or time may be out of range for Python. Convert such columns to strings, and retry.
         for index, name in enumerate(plain_columns.column_names):
             plain_columns = plain_columns.set_column(

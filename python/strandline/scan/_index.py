@@ -6,7 +6,7 @@ the rows, usually in a `RowStore`.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 
@@ -16,7 +16,7 @@ from strandline._strandline import NativeIndex
 if TYPE_CHECKING:
     from strandline._strandline import NativeBatch
 
-Column: TypeAlias = pa.Array | pa.ChunkedArray
+type Column = pa.Array | pa.ChunkedArray
 
 _TYPES = {
     "key": pa.large_binary(),

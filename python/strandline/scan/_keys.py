@@ -50,7 +50,7 @@ def _encode_number(key: object, key_format: str) -> list[bytes]:
     equal_numbers = [0.0, -0.0] if is_float and key == 0 else [key]
     try:
         return [struct.pack(_NUMBERS[key_format], number) for number in equal_numbers]
-    except (struct.error, OverflowError):
+    except struct.error, OverflowError:
         # No record has a key that is out of the format's range.
         return []
 

@@ -28,7 +28,7 @@ class Cells(NamedTuple):
         """Render the table as plain text with aligned columns."""
         rows = [[_printable(head) for head in self.headings], *self.rows]
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        lines = ["  ".join(map(str.ljust, row, widths)).rstrip() for row in rows]
+        lines = ["  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows]
         return "\n".join([*lines, self.footer] if self.footer else lines)
 
 
@@ -67,7 +67,7 @@ def _type(data_type: pyarrow.DataType) -> str:
 def _cell(scalar: pyarrow.Scalar) -> str:
     try:
         value = scalar.as_py()
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         # A producer can send any integer as a timestamp, including values that `datetime` cannot represent.
         value = getattr(scalar, "value", "a time out of range")
 

@@ -14,8 +14,7 @@ from strandline.errors import ClosedError
 if TYPE_CHECKING:
     from os import PathLike
     from types import TracebackType
-
-    from typing_extensions import Self
+    from typing import Self
 
 _HOST = "127.0.0.1"
 # Prefixes of configs that apply only inside a container (addresses, directories and quorum roles), which are ignored.

@@ -15,8 +15,7 @@ from strandline.testing._waiting import POLL_INTERVAL, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
-
-    from typing_extensions import Self
+    from typing import Self
 
     from strandline._strandline import Cluster, Message, Topic
     from strandline.typing import Duration

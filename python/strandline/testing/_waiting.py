@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
     from strandline.typing import Duration
 
-_T = TypeVar("_T")
 # How often a condition is checked, in seconds.
 POLL_INTERVAL = 0.02
 
@@ -68,13 +67,13 @@ class Wait:
             )
         return AssertionError(message)
 
-    async def in_thread(self, work: Callable[[], _T]) -> _T:
+    async def in_thread[T](self, work: Callable[[], T]) -> T:
         """Run the blocking form of the wait in a worker thread."""
         __tracebackhide__ = True
         try:
             trio = imported("trio")
             if trio is not None and _running_library() == "trio":
-                result: _T = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
+                result: T = await trio.to_thread.run_sync(work, abandon_on_cancel=True)
                 return result
             return await asyncio.to_thread(work)
         finally:

@@ -132,7 +132,7 @@ class Chart:
 def _takes_polars(draw: Callable[[Any], object]) -> bool:
     try:
         annotation = next(iter(inspect.signature(draw).parameters.values())).annotation
-    except (ValueError, StopIteration):
+    except ValueError, StopIteration:
         annotation = None
     # The annotation is a string under `from __future__ import annotations`.
     name = annotation if isinstance(annotation, str) else getattr(annotation, "__module__", "")

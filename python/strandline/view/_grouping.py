@@ -212,7 +212,7 @@ class Deriver:
             try:
                 # WHERE rejects aggregates and `unnest`, even inside a macro.
                 probe = self._connection.sql(f"{select} WHERE ({expression}) IS NULL LIMIT 0", params=params or None)
-            except (duckdb.BinderException, duckdb.ParserException, duckdb.CatalogException):
+            except duckdb.BinderException, duckdb.ParserException, duckdb.CatalogException:
                 continue
             if [syntax.type_sql(sql_type) for sql_type in probe.types] == [self._types[column]]:
                 yield column, item

@@ -153,7 +153,7 @@ class Input(ABC):
         except RowsTooLarge:
             self._start_streaming()
             return False
-        except (Outgrown, errors.OffsetOutOfRangeError):
+        except Outgrown, errors.OffsetOutOfRangeError:
             return False
         return True
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import duckdb
 
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
     from strandline.view._sources import Source
     from strandline.view._specs import QuerySpec
-
-_T = TypeVar("_T")
 
 
 class LacksRecords(Exception):
@@ -239,7 +237,7 @@ class LiveQuery:
             self.inputs[name].rows.gather(groups)
         self._expose_inputs(grouped)
 
-    def on_all_rows(self, run: Callable[[], _T]) -> _T:
+    def on_all_rows[T](self, run: Callable[[], T]) -> T:
         """Call `run` in a transaction. If a column is missing, search all records for fields and retry."""
         self._expose_inputs()
         try:

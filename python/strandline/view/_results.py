@@ -177,7 +177,7 @@ def _is_close(first: Any, second: Any) -> bool:
     if isinstance(first, dict) and isinstance(second, dict):
         return first.keys() == second.keys() and all(_is_close(first[name], second[name]) for name in first)
     if isinstance(first, list) and isinstance(second, list):
-        return len(first) == len(second) and all(map(_is_close, first, second))
+        return len(first) == len(second) and all(map(_is_close, first, second, strict=True))
     if isinstance(first, float) and isinstance(second, float):
         return math.isclose(first, second, abs_tol=1e-9) or (math.isnan(first) and math.isnan(second))
     return bool(first == second)

@@ -7,7 +7,7 @@ import json
 import subprocess
 import sys
 from collections.abc import Callable
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal
 
 import pytest
 from confluent_kafka import KafkaError, KafkaException
@@ -16,7 +16,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 import strandline as sl
 from support.topics import at
 
-Isolation: TypeAlias = Literal["thread", "process"]
+type Isolation = Literal["thread", "process"]
 
 
 def active_controller(cluster: sl.Cluster) -> int:

@@ -101,7 +101,7 @@ class Restart:
             until, "the others wait", lambda: barrier.n_waiting >= barrier.parties - 1 or barrier.broken
         )
 
-    def run(self, client: Callable[["Restart"], None]) -> None:
+    def run(self, client: Callable[[Restart], None]) -> None:
         """Run a client, and abort the barriers if it fails so that the other clients do not block."""
         try:
             client(self)

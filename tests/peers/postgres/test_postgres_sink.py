@@ -105,7 +105,7 @@ def test_columns_option_maps_value_fields_and_record_metadata(case: Case) -> Non
         producer.send(case.name, {"userId": 7, "other": 1}, key="é", timestamp=1_500)
     case.refuses("'nope' is not among its writable columns", columns=["nope"])
     case.run(columns={"user_id": "userId", "at": "timestamp", "k": "key", "place": "offset"})
-    assert case.rows() == [(1, 7, dt.datetime.fromtimestamp(1.5, dt.timezone.utc), "é", 0, "basic")]
+    assert case.rows() == [(1, 7, dt.datetime.fromtimestamp(1.5, dt.UTC), "é", 0, "basic")]
 
 
 def test_schema_encoded_keys_are_decoded_without_key_format(case: Case) -> None:
@@ -120,7 +120,7 @@ def test_schema_encoded_keys_are_decoded_without_key_format(case: Case) -> None:
 
 @pytest.mark.parametrize("value_format", ["avro", "protobuf", "json-schema"])
 def test_typed_fields_keep_their_values(case: Case, value_format: Any) -> None:
-    at = dt.datetime(2026, 3, 1, 1, 2, 3, 4, dt.timezone.utc)
+    at = dt.datetime(2026, 3, 1, 1, 2, 3, 4, dt.UTC)
     row = {"id": 2**53 + 1, "x": 0.1 + 0.2, "ok": True, "note": '"5"', "raw": b"\0\xff", "at": at, "doc": {"a": [1]}}
     row |= {"day": at.date(), "owed": Decimal("12345678901234567.89")}
     sent = row | {name: str(row[name]) for name in ("day", "owed") if value_format == "protobuf"}
@@ -170,7 +170,7 @@ def test_debezium_op_is_written_unless_the_row_has_an_op_field(case: Case) -> No
     case.run(value_format="debezium")
     case.send({"after": {"id": 2, "op": "own"}, "op": "c"}, {"after": {"id": 3, "op": None}, "op": "c"})
     case.run(value_format="debezium")
-    assert case.rows() == [(1, "d", dt.datetime.fromtimestamp(0, dt.timezone.utc)), (2, "own", None), (3, None, None)]
+    assert case.rows() == [(1, "d", dt.datetime.fromtimestamp(0, dt.UTC)), (2, "own", None), (3, None, None)]
     case.send({"after": {"id": 4, "new": 1}, "op": "c"})
     case.refuses('ADD COLUMN "new"', value_format="debezium")
 

@@ -45,7 +45,7 @@ def test_bounds_are_the_same_as_with_a_consumer(bootstrap: str) -> Transcript:
     consumer.commit(offsets=[TopicPartition(topic, 0, 7), TopicPartition(topic, 2, 30)], asynchronous=False)
     consumer.close()
     client = sl.connect(bootstrap)
-    moment = dt.datetime.fromtimestamp(FIRST / 1000 + 30, dt.timezone.utc)
+    moment = dt.datetime.fromtimestamp(FIRST / 1000 + 30, dt.UTC)
     starts: list[object] = [
         "earliest",
         "latest",

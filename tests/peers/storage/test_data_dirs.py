@@ -69,7 +69,7 @@ def tables(topic: sl.Topic | sl.DataDirTopic) -> list[object]:
         scan = topic.scan(isolation_level=isolation)
         found += [scan.ranges, scan.count(), pa.table(scan)]
     for seconds in (0, 7, 1_500, 3_999, 5_000):
-        start = dt.datetime.fromtimestamp(FIRST / 1000 + seconds, dt.timezone.utc)
+        start = dt.datetime.fromtimestamp(FIRST / 1000 + seconds, dt.UTC)
         try:
             scan = topic.scan(start=start, limit=3, columns=["partition", "offset", "timestamp", "key"])
         except sl.errors.OffsetOutOfRangeError as error:

@@ -57,7 +57,7 @@ def test_query_engines_and_external_catalog_match_a_scan(s3: Seaweed) -> None:
             assert catalog.load_table(bad).scan().to_arrow().num_rows == 100
 
         # DuckDB rejects a table whose commits lie in the future, and the manual clock may be ahead.
-        until("the system clock passes the cluster's", lambda: dt.datetime.now(dt.timezone.utc) > cluster.clock.now)
+        until("the system clock passes the cluster's", lambda: dt.datetime.now(dt.UTC) > cluster.clock.now)
         assert duckdb(cluster.iceberg_catalog_url, "SELECT count(*), sum(delay) FROM kafka.topics.flights") == [
             expected
         ]

@@ -111,8 +111,8 @@ def test_snapshot_restores_to_point_in_time(tmp_path: Path) -> None:
         _fill(cluster, "flights", range(10))
         # Timestamps have millisecond resolution, so write nothing within a few milliseconds of the restore point.
         margin = dt.timedelta(milliseconds=5)
-        moment = dt.datetime.now(dt.timezone.utc) + margin
-        until("the moment has passed", lambda: dt.datetime.now(dt.timezone.utc) > moment + margin)
+        moment = dt.datetime.now(dt.UTC) + margin
+        until("the moment has passed", lambda: dt.datetime.now(dt.UTC) > moment + margin)
         _fill(cluster, "flights", range(10, 20))
         _commit(cluster, "flights", "readers")
         cluster.snapshot(tmp_path / "copy")
@@ -161,7 +161,7 @@ def test_point_in_time_restore_never_splits_a_transaction(tmp_path: Path) -> Non
         cluster.snapshot(tmp_path / "copy")
     for restore_point in restore_points:
         expected = max(count for committed, count in copied if committed < restore_point)
-        data, as_of = tmp_path / str(restore_point), dt.datetime.fromtimestamp(restore_point / 1000, dt.timezone.utc)
+        data, as_of = tmp_path / str(restore_point), dt.datetime.fromtimestamp(restore_point / 1000, dt.UTC)
         restore = [BINARY, "restore", tmp_path / "copy", data, "--as-of", as_of.isoformat(timespec="milliseconds")]
         subprocess.run(restore, check=True)
         with sl.Cluster(data) as cluster:

@@ -102,7 +102,7 @@ def test_pipeline_accepts_preferred_names(cluster: sl.Cluster, topic: sl.Topic) 
     query, output = "SELECT window_start, max(n) AS n FROM t GROUP BY ALL", f"{topic.name}-out"
     inputs = {"t": sl.rows(topic, time="at", value_format="json")}
     pipeline = cluster.pipeline(topic.name, query, inputs=inputs, window=60, output=output, key="n", keep_key=False)
-    assert pipeline.run(until="latest").closed_at == dt.datetime(1970, 1, 1, 0, 1, tzinfo=dt.timezone.utc)
+    assert pipeline.run(until="latest").closed_at == dt.datetime(1970, 1, 1, 0, 1, tzinfo=dt.UTC)
     [message] = cluster.consumer(output, start="earliest", stop_at_end=True)
     assert [*message.json()] == ["window_start"]
     assert sl.PipelineStatus().closed_at is None

@@ -41,7 +41,7 @@ StartWorker = Callable[[int], "subprocess.Popen[str]"]
 def start_worker(cluster: sl.Cluster, topic: sl.Topic, tmp_path: Path) -> Iterator[StartWorker]:
     """Return a function that starts a worker with a given `buffer_memory`."""
 
-    def start(buffer_memory: int) -> "subprocess.Popen[str]":
+    def start(buffer_memory: int) -> subprocess.Popen[str]:
         command = [sys.executable, "-c", WORKER, cluster.bootstrap_servers, topic.name, str(buffer_memory)]
         environment = os.environ | {"PROMETHEUS_MULTIPROC_DIR": str(tmp_path)}
         worker = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)

@@ -6,7 +6,7 @@ import threading
 import time
 import uuid
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta, timezone
 from types import MappingProxyType
 from typing import Any
 
@@ -34,7 +34,7 @@ def test_a_record_comes_back_as_it_was_sent(cluster: sl.Cluster, topic: sl.Topic
     assert (message.topic, message.partition, message.offset) == (topic.name, 0, 0)
     assert (message.key, message.value, message.headers) == (b"k\xff", b"\x00value", headers)
     assert message.timestamp == 1_357_034_400_123
-    assert message.datetime == datetime(2013, 1, 1, 10, 0, 0, 123_000, tzinfo=timezone.utc)
+    assert message.datetime == datetime(2013, 1, 1, 10, 0, 0, 123_000, tzinfo=UTC)
     assert message.leader_epoch == 0
     assert topic.name in repr(message)
 
@@ -91,7 +91,7 @@ def test_a_naive_datetime_is_rejected_outside_utc(cluster: sl.Cluster, topic: sl
         with pytest.raises(ValueError, match="no time zone"):
             topic.scan(start=naive)
 
-        in_utc = naive.replace(tzinfo=timezone.utc)
+        in_utc = naive.replace(tzinfo=UTC)
         assert producer.send(topic.name, b"v", timestamp=in_utc).result().timestamp == 1_357_034_400_000
 
 
@@ -118,8 +118,8 @@ def test_all_timestamp_types_convert_to_same_instant(cluster: sl.Cluster, topic:
             consumer.seek_to_timestamp(moment)
             assert consumer.position(partition) == 0
     # The record with the midnight timestamp sits between the others in the log.
-    assert topic.scan(end=TEN.replace(tzinfo=timezone.utc)).count() == 1
-    assert topic.scan(start=TEN.replace(tzinfo=timezone.utc)).count() == len(MOMENTS) + 1
+    assert topic.scan(end=TEN.replace(tzinfo=UTC)).count() == 1
+    assert topic.scan(start=TEN.replace(tzinfo=UTC)).count() == len(MOMENTS) + 1
 
 
 def test_same_key_always_goes_to_same_partition(cluster: sl.Cluster, new_topic: Callable[..., sl.Topic]) -> None:

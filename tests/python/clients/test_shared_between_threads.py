@@ -8,18 +8,16 @@ import sysconfig
 import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import pytest
 
 import strandline as sl
 
-T = TypeVar("T")
 THREADS = 4
 RECORDS = 2000
 
 
-def in_threads(work: Callable[[int], T]) -> list[T]:
+def in_threads[T](work: Callable[[int], T]) -> list[T]:
     """Call `work` with each thread's number, in threads that start together."""
     barrier = threading.Barrier(THREADS)
 

@@ -357,7 +357,7 @@ class Traffic:
         goal = self.sent + 150
         until("records flow", lambda: self.errors or len(self.read) >= goal)
 
-    def __enter__(self) -> "Traffic":
+    def __enter__(self) -> Traffic:
         for thread in self._threads:
             thread.daemon = True
             thread.start()

@@ -1,7 +1,7 @@
 """Tests of multi-broker clusters with injected faults, under both thread and process isolation."""
 
 from pathlib import Path
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import pytest
 
@@ -9,7 +9,7 @@ import strandline as sl
 from support import wire
 from support.soak import sample
 
-Isolation: TypeAlias = Literal["thread", "process"]
+type Isolation = Literal["thread", "process"]
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[int]:

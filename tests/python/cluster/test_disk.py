@@ -4,13 +4,13 @@ import contextlib
 import json
 import subprocess
 import sys
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import pytest
 
 import strandline as sl
 
-Isolation: TypeAlias = Literal["thread", "process"]
+type Isolation = Literal["thread", "process"]
 
 
 def values(cluster: sl.Cluster, topic: str) -> list[int]:

@@ -74,13 +74,13 @@ def data_dir_outputs() -> list[object]:
     """Compute the data directory notebook's expected outputs from the formula that generates its readings."""
     readings = pl.DataFrame(
         {
-            "timestamp": [dt.datetime.fromtimestamp(1_700_000_000 + n, dt.timezone.utc) for n in range(10_000)],
+            "timestamp": [dt.datetime.fromtimestamp(1_700_000_000 + n, dt.UTC) for n in range(10_000)],
             "sensor": [n % 7 for n in range(10_000)],
             "celsius": [18 + n % 7 + n % 13 / 4 for n in range(10_000)],
         },
         schema_overrides={"timestamp": pl.Datetime("ms", "UTC")},
     )
-    late = readings.filter(pl.col("timestamp") >= dt.datetime(2023, 11, 14, 23, tzinfo=dt.timezone.utc))
+    late = readings.filter(pl.col("timestamp") >= dt.datetime(2023, 11, 14, 23, tzinfo=dt.UTC))
     sensors = readings.group_by("sensor").agg(readings=pl.len().cast(pl.Int64), warmest=pl.col("celsius").max())
     ranges = ranges_of([partition_of(f"sensor {n % 7}", 2) for n in range(10_000)])
     return [
@@ -129,7 +129,7 @@ def time_series_outputs() -> list[object]:
     flights = flights.with_columns(ts=hour + pl.duration(minutes="minute")).sort("ts", maintain_order=True)
     joined = flights.join_asof(weather, on="ts", by="origin", check_sortedness=False)
 
-    is_history = pl.col("ts") < dt.datetime(2013, 1, 21, tzinfo=dt.timezone.utc)
+    is_history = pl.col("ts") < dt.datetime(2013, 1, 21, tzinfo=dt.UTC)
     is_foggy = pl.col("visib") < 1
     temp = pl.col("temp")
     day = weather.filter(pl.col("ts").dt.date() == dt.date(2013, 1, 13))

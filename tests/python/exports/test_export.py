@@ -76,7 +76,7 @@ def test_partition_value_unusable_as_directory_name_is_rejected(lake: Lake) -> N
 
 
 def test_day_and_hour_partitions_use_utc(lake: Lake) -> None:
-    lake.send([{"n": 1, "at": "2026-03-01T00:30:00+02:00"}, {"n": 2}], timestamp=dt.datetime.now(dt.timezone.utc))
+    lake.send([{"n": 1, "at": "2026-03-01T00:30:00+02:00"}, {"n": 2}], timestamp=dt.datetime.now(dt.UTC))
     schema = {"n": pa.int64(), "at": pa.timestamp("ms", "Europe/Berlin")}
     lake.run(schema=schema, partition_by=[sl.day("at"), sl.hour("at"), sl.day("timestamp")])
     directories = [path.relative_to(lake.target).parts[:3] for path in lake.paths()]
@@ -280,7 +280,7 @@ def test_delta_round_trips_supported_types(table: Lake) -> None:
         "big": 2**64 - 1,
         "small": 255,
         "local": dt.datetime(2026, 1, 2, 3, 4, 5, 6000),
-        "at": dt.datetime(2026, 1, 2, 3, 4, 5, 6, dt.timezone.utc),
+        "at": dt.datetime(2026, 1, 2, 3, 4, 5, 6, dt.UTC),
         "price": Decimal("12345678901234567890.12"),
         "bytes": b"\x00\xff",
         "tags": [("a", [1, None])],

@@ -63,7 +63,7 @@ def test_advice_fixes_misspelled_field(table: Lake, caplog: pytest.LogCaptureFix
 @pytest.mark.parametrize(
     ("alternative", "value", "expected"),
     [
-        (0, "2026-01-01T02:00:00+02:00", dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)),
+        (0, "2026-01-01T02:00:00+02:00", dt.datetime(2026, 1, 1, tzinfo=dt.UTC)),
         (1, "2026-01-01T00:00:00.000000001Z", "2026-01-01T00:00:00.000000001Z"),
     ],
 )

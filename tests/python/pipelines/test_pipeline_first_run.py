@@ -76,7 +76,7 @@ def test_window_end_is_added_only_if_the_query_uses_it(query: Any) -> None:
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Europe/London", "America/Sao_Paulo", "Asia/Kathmandu"])
 @pytest.mark.parametrize(("window", "unit"), [("1d", "day"), ("1w", "week"), ("3 months", "quarter")])
 def test_calendar_windows_match_duckdb_date_trunc(zone: str, window: str, unit: str) -> None:
-    first = int(dt.datetime(2017, 1, 1, tzinfo=dt.timezone.utc).timestamp() * 1000)
+    first = int(dt.datetime(2017, 1, 1, tzinfo=dt.UTC).timestamp() * 1000)
     times = pa.array(range(first, first + 400 * 86_400_000, 900_000), pa.timestamp("ms", "UTC"))
     query = f"""SELECT count(*) FILTER (window_start = date_trunc('{unit}', ts) AND ts < window_end) AS n,
         epoch_ms(window_start) AS a, epoch_ms(window_end) AS b

@@ -16,7 +16,7 @@ from strandline._jobs import service
 from support.pipelines import pipeline, run, send, written
 from support.waiting import until
 
-UTC = dt.timezone.utc
+UTC = dt.UTC
 RECORD = ("partition", "offset", "timestamp", "key")
 
 

@@ -124,7 +124,7 @@ def test_start_time_yields_complete_windows_including_margins(cluster: sl.Cluste
     with cluster.producer() as producer:
         for second in (-130, -30, 1, -1, 20, -125, 40, 200):
             producer.send("in", {"second": second}, timestamp=base + second * 1000, partition=0)
-    start = dt.datetime.fromtimestamp(base / 1000 + 30, dt.timezone.utc)
+    start = dt.datetime.fromtimestamp(base / 1000 + 30, dt.UTC)
     query = """SELECT count(*) AS n, (FROM earlier e SELECT count(*) WHERE e.window_start = w - INTERVAL 1 MINUTE) AS m
         FROM (SELECT window_start AS w FROM events) GROUP BY w ORDER BY w"""
     inputs = {"events": sl.rows("in", partitions=[0]), "earlier": sl.rows("in", partitions=[0], before="1m")}

@@ -16,7 +16,7 @@ from strandline.pipeline import _previous
 from strandline.pipeline._writer import MicroBatchWriter
 from support.pipelines import CrashError, settle
 
-START = dt.datetime(2026, 3, 2, tzinfo=dt.timezone.utc)
+START = dt.datetime(2026, 3, 2, tzinfo=dt.UTC)
 AVERAGE_SQL = """
     SELECT id, avg(price) OVER (PARTITION BY symbol ORDER BY ts, partition, "offset" ROWS 4 PRECEDING) AS mean
     FROM quotes QUALIFY NOT is_previous

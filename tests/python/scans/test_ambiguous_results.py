@@ -60,7 +60,7 @@ def test_infinity_is_rejected_and_nan_is_null(topic: sl.Topic, producer: sl.Prod
 
 
 def test_times_sort_correctly_as_text(topic: sl.Topic, producer: sl.Producer) -> None:
-    noon = dt.datetime(2026, 3, 2, 12, tzinfo=dt.timezone.utc)
+    noon = dt.datetime(2026, 3, 2, 12, tzinfo=dt.UTC)
     times = [noon + dt.timedelta(microseconds=micros) for micros in (0, 1, 100_000, 100_001, 1_000_000)]
     producer.send_table(topic, pl.DataFrame({"at": times}))
     texts = topic.to_pyarrow(value_format="json")["at"].to_pylist()

@@ -69,7 +69,7 @@ def test_buffered_batches_are_released_well_before_memory_limit(monkeypatch: pyt
     class Reader:
         progress = (0, 1000)
 
-        def __iter__(self) -> "Reader":
+        def __iter__(self) -> Reader:
             return self
 
         def __next__(self) -> pa.RecordBatch:

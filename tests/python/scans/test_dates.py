@@ -46,7 +46,7 @@ def test_parse_dates_infers_type_that_fits_all_strings(topic: sl.Topic, put: Cal
     put(*({f"f{at}": values[row] for at, (values, _) in enumerate(cases)} for row in (0, 1)))
     table = topic.to_pyarrow(value_format="json", parse_dates=True, columns=["value"])
     assert table.schema.types == [kind for _, kind in cases]
-    assert table["f4"][0].as_py() == dt.datetime(2026, 3, 2, 11, tzinfo=dt.timezone.utc)
+    assert table["f4"][0].as_py() == dt.datetime(2026, 3, 2, 11, tzinfo=dt.UTC)
     assert topic.scan(value_format="json", columns=["f0", "f3"]).schema.types == [pa.string()] * 2
 
 

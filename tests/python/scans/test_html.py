@@ -143,7 +143,7 @@ def test_a_group_shows_its_lag(cluster: sl.Cluster) -> None:
 
 
 def test_message_html_shows_timestamp_key_value_and_headers(cluster: sl.Cluster, topic: sl.Topic) -> None:
-    moment = dt.datetime(2013, 1, 1, 5, 15, tzinfo=dt.timezone.utc)
+    moment = dt.datetime(2013, 1, 1, 5, 15, tzinfo=dt.UTC)
     sent = [
         {"key": "<b>UA</b>", "value": '{"gate": "5 & 6"}', "headers": [("<h>", b"1"), ("n", None)]},
         {"key": b"\x00\xff", "value": None},
@@ -179,7 +179,7 @@ def test_message_html_shows_timestamp_key_value_and_headers(cluster: sl.Cluster,
 
 
 def test_a_sparkline_shows_every_span_with_records() -> None:
-    start = dt.datetime(2013, 1, 1, tzinfo=dt.timezone.utc)
+    start = dt.datetime(2013, 1, 1, tzinfo=dt.UTC)
 
     def drawn(*records: int) -> str:
         edges = [start + dt.timedelta(hours=hour) for hour in range(len(records) + 1)]

@@ -202,7 +202,7 @@ def test_empty_time_range_keeps_topic_columns(cluster: sl.Cluster, topic: sl.Top
     "text", ["2026-01-01 12:00", "2026-01-01T12:00Z", "2026-01-01 13:00+0100", "2026-01-01 12:00:00,000"]
 )
 def test_timestamp_strings_may_omit_seconds(sent: Callable[..., sl.Topic], text: str) -> None:
-    noon = dt.datetime(2026, 1, 1, 12, tzinfo=dt.timezone.utc)
+    noon = dt.datetime(2026, 1, 1, 12, tzinfo=dt.UTC)
     topic = sent(f'{{"a":"{text}","b":"12:00"}}')
     schema = pa.schema([("a", pa.timestamp("us", "UTC")), ("b", pa.time32("s"))])
     assert topic.scan(value_format="json", schema=schema, columns=["value"]).to_pyarrow().to_pylist() == [
@@ -215,7 +215,7 @@ def test_timestamp_strings_may_omit_seconds(sent: Callable[..., sl.Topic], text:
     [
         pa.array(["UA", None, "AA"]).dictionary_encode(),
         pa.array([dt.timedelta(days=2, microseconds=5), None, dt.timedelta(seconds=-1.5)]),
-        pa.array([dt.datetime(2024, 7, 1, 12, tzinfo=dt.timezone.utc), None], pa.timestamp("us", "Europe/Amsterdam")),
+        pa.array([dt.datetime(2024, 7, 1, 12, tzinfo=dt.UTC), None], pa.timestamp("us", "Europe/Amsterdam")),
         pa.array([dt.date(2024, 7, 1), None]),
         pa.array([dt.time(12, 30, 0, 5), None]),
         pa.array([b"\x00\xff", None]),

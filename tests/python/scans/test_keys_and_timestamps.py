@@ -20,7 +20,7 @@ from support.waiting import until
 
 # Other tests ignore the warning about old timestamps.
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
-START = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
+START = dt.datetime(2024, 1, 1, tzinfo=dt.UTC)
 MILLIS = 1_600_000_000_000
 
 
@@ -133,7 +133,7 @@ def test_records_older_than_retention_warn_once(cluster: sl.Cluster, new_topic: 
             assert len(warned) == 1
         for configs in keeping:
             producer.send(new_topic(**{"retention_ms": "7d", **configs}).name, "v", key="k", timestamp=START)
-        name, now = new_topic(retention_ms="7d").name, dt.datetime.now(dt.timezone.utc)
+        name, now = new_topic(retention_ms="7d").name, dt.datetime.now(dt.UTC)
         producer.send(name, "v", timestamp=now - dt.timedelta(days=6))
         with pytest.warns(UserWarning, match="8 days old"):
             producer.send(name, "v", timestamp=now - dt.timedelta(days=8))

@@ -18,7 +18,7 @@ from strandline.errors import OffsetOutOfRangeError
 from support.brokers import strandline_binary
 from support.waiting import until
 
-DAY = dt.datetime(2026, 3, 1, tzinfo=dt.timezone.utc)
+DAY = dt.datetime(2026, 3, 1, tzinfo=dt.UTC)
 
 
 def hour(number: int) -> dt.datetime:
@@ -157,7 +157,7 @@ def test_latest_raises_if_compaction_may_have_replaced_records_before_its_end() 
         for key in ("tea", "rum", "tea", "oil"):
             producer.send(topic, "price", key=key).result()
             cluster.clock.advance("2m")
-        end = dt.datetime.fromtimestamp(cluster.clock.timestamp / 1000 - 300, dt.timezone.utc)
+        end = dt.datetime.fromtimestamp(cluster.clock.timestamp / 1000 - 300, dt.UTC)
 
         with pytest.raises(sl.errors.OffsetOutOfRangeError, match="updated after end may be missing"):
             topic.latest(end=end)

@@ -204,7 +204,7 @@ def test_pace_uses_one_clock_for_all_streams(own: sl.Cluster, monkeypatch: pytes
 
 def test_times_of_different_types_are_compared_at_full_precision(own: sl.Cluster) -> None:
     send(own, "text", ["2026-03-02T12:00:00.000000003Z", "2026-03-02T13:00:00.000000001+01:00"])
-    noon = int(dt.datetime(2026, 3, 2, 12, tzinfo=dt.timezone.utc).timestamp())
+    noon = int(dt.datetime(2026, 3, 2, 12, tzinfo=dt.UTC).timestamp())
     send(own, "numbers", [noon * 10**9 + 2])
     merged = sl.merge(bounded(own, "text"), bounded(own, "numbers"), time="ts", unit="ns")
     assert [(stream.topic, batch["offset"][0].as_py()) for stream, batch in merged] == [

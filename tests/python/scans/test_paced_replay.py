@@ -9,7 +9,7 @@ import pytest
 import strandline as sl
 from support.waiting import until
 
-START = datetime.datetime(2026, 1, 1, tzinfo=datetime.timezone.utc)
+START = datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
 
 
 def test_rows_arrive_when_they_are_due_and_no_earlier(

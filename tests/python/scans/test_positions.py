@@ -15,7 +15,7 @@ import pytest
 
 import strandline as sl
 
-START = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
+START = dt.datetime(2024, 1, 1, tzinfo=dt.UTC)
 MILLIS = 1_600_000_000_000
 
 

@@ -60,7 +60,7 @@ def kept_lazy_frame(faults: Faults, topic: sl.Topic, model: TopicModel) -> Readi
     yield
 
     for since, rows in expected.items():
-        moment = dt.datetime.fromtimestamp(0, dt.timezone.utc) + dt.timedelta(milliseconds=since)
+        moment = dt.datetime.fromtimestamp(0, dt.UTC) + dt.timedelta(milliseconds=since)
         warned: list[str] = []
         with recorded_warnings(warned):
             records = frame.filter(pl.col("timestamp") >= moment).select(COLUMNS).collect().to_dicts()

@@ -16,7 +16,7 @@ from support.waiting import until
 ROWS = 12_000
 TOPIC_MB = 12.3
 BATCH_MB = 0.0165
-FIRST = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
+FIRST = dt.datetime(2024, 1, 1, tzinfo=dt.UTC)
 
 
 @pytest.fixture(scope="module")

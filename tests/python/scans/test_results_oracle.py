@@ -31,7 +31,7 @@ pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
 ROWS = 3000
 # The rows span ten minutes, and Berlin's clocks go back by an hour in the middle.
-FIRST_TIME = dt.datetime(2025, 10, 26, 0, 55, tzinfo=dt.timezone.utc)
+FIRST_TIME = dt.datetime(2025, 10, 26, 0, 55, tzinfo=dt.UTC)
 FIRST_NS = int(FIRST_TIME.timestamp()) * 10**9
 MINUTE_NS = 60 * 10**9
 # Earlier DuckDB versions have no nanosecond timestamps with a time zone.

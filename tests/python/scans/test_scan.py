@@ -103,7 +103,7 @@ def test_start_and_end_accept_offsets_times_and_keywords(either: sl.Topic, clust
     assert ranges(start=90, end=95) == [(90, 95)] * 3
     assert ranges(start={0: 7, 2: 9}) == [(7, 100), (0, 100), (9, 100)]
     assert ranges(end=[1, 2, 3]) == [(0, 1), (0, 2), (0, 3)]
-    moment = dt.datetime.fromtimestamp(T0 / 1000 + 10, dt.timezone.utc)
+    moment = dt.datetime.fromtimestamp(T0 / 1000 + 10, dt.UTC)
     assert ranges(start=moment, end=moment + dt.timedelta(seconds=5)) == [(10, 15)] * 3
     assert ranges(start=moment.isoformat()) == [(10, 100)] * 3
     assert ranges(start="2013-01-02") == [(100, 100)] * 3
@@ -160,7 +160,7 @@ def test_columns_can_be_renamed(numbers: sl.Topic) -> None:
 def test_filter_pushdown_narrows_ranges_and_keeps_results_exact(either: sl.Topic) -> None:
     scan = either.scan(key_format="text")
     table = scan.to_pyarrow()
-    moment = dt.datetime.fromtimestamp(T0 / 1000 + 50, dt.timezone.utc)
+    moment = dt.datetime.fromtimestamp(T0 / 1000 + 50, dt.UTC)
     stamp = pa.scalar(moment, pa.timestamp("ms", "UTC"))
     both = [
         (pl.col("offset") > 90, pc.field("offset") > 90, [(91, 100)] * 3),

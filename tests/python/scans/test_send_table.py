@@ -158,7 +158,7 @@ def test_numeric_keys_and_values_round_trip(producer: sl.Producer, topic: sl.Top
 
 
 def test_key_and_value_can_be_objects_of_selected_columns(producer: sl.Producer, topic: sl.Topic) -> None:
-    moment = dt.datetime(2013, 1, 1, 10, tzinfo=dt.timezone.utc)
+    moment = dt.datetime(2013, 1, 1, 10, tzinfo=dt.UTC)
     table = pa.table(
         {
             "a": ["x"],

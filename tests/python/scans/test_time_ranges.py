@@ -14,7 +14,7 @@ import pytest
 import strandline as sl
 from support.link import Link, linked_cluster
 
-FIRST = dt.datetime(2024, 1, 1, tzinfo=dt.timezone.utc)
+FIRST = dt.datetime(2024, 1, 1, tzinfo=dt.UTC)
 HOUR_ROWS = 1000
 HOURS = 60
 #: The offsets of two blocks of time bounds, each of which ends with a whole batch.

@@ -60,7 +60,7 @@ def values(topic: sl.Topic, part: str = "value") -> list[bytes]:
 def test_all_table_types_produce_the_same_bytes(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
     rng = random.Random(seed)
     rows = [{name: make(rng) for name, make in KINDS.items()} for _ in range(100)]
-    table = pa.Table.from_pylist([{**row, "moment": row["moment"].astimezone(dt.timezone.utc)} for row in rows])
+    table = pa.Table.from_pylist([{**row, "moment": row["moment"].astimezone(dt.UTC)} for row in rows])
     for row in rows:
         producer.send(topic.name, row)
     holders = [rows, table, pd.DataFrame(rows), pd.DataFrame(rows, dtype=object), pl.from_arrow(table)]

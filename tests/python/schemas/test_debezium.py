@@ -1,7 +1,7 @@
 """Debezium change events are read as rows, from Avro or from JSON with or without a schema."""
 
 import json
-from datetime import date, datetime, time, timezone
+from datetime import UTC, date, datetime, time
 from decimal import Decimal
 from typing import Any
 
@@ -11,7 +11,7 @@ import pytest
 import strandline as sl
 from support.schemas import Subject, avro, record
 
-UTC = timezone.utc
+UTC = UTC
 PRICE = {"type": "bytes", "name": "org.apache.kafka.connect.data.Decimal", "parameters": {"scale": "2"}}
 
 

@@ -15,7 +15,7 @@ from support.schemas import Subject, logical, record
 AVRO = json.dumps(record("R", zip="string", tip=["null", "double"], at=logical("long", "timestamp-micros")))
 PROTO = """syntax = "proto3"; import "google/protobuf/timestamp.proto";
 message R { string zip = 1; optional double tip = 2; google.protobuf.Timestamp at = 3; }"""
-LAST = dt.datetime(9999, 12, 31, tzinfo=dt.timezone.utc)
+LAST = dt.datetime(9999, 12, 31, tzinfo=dt.UTC)
 ROWS = [{"zip": "10115", "tip": tip, "at": LAST} for tip in (2, None)]
 CSV = "zip,tip,at\n10115,2,9999-12-31\n10115,n/a,9999-12-31\n"
 LINES = "".join(json.dumps(row, default=str) + "\n" for row in ROWS)

@@ -14,7 +14,7 @@ import pytest
 
 from support.schemas import Subject, avro, logical, record, seeds
 
-EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.timezone.utc)
+EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 Make = Callable[[], Any]
 _NAMES = itertools.count()
 

@@ -131,7 +131,7 @@ def test_suggested_protobuf_schema_accepts_decimals_and_dates(topic: Subject) ->
     with pytest.raises(ValueError, match="which Protobuf does not support") as refusal:
         topic.producer.send_table(topic.topic, rows, value_format="protobuf")
     topic.producer.send_table(topic.topic, rows, value_format="protobuf", schema=pasted(refusal.value))
-    assert topic.rows() == [{"price": "9.99", "day": dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)}]
+    assert topic.rows() == [{"price": "9.99", "day": dt.datetime(2026, 1, 1, tzinfo=dt.UTC)}]
 
 
 @pytest.mark.parametrize("form", FORMATS[1:])

@@ -28,7 +28,7 @@ from support.sending import try_send_table
 from support.soak import sample
 
 FORMATS: list[Any] = ["json", "json-schema", "avro", "protobuf"]
-UTC = dt.timezone.utc
+UTC = dt.UTC
 NOON = dt.datetime(2026, 1, 1, 12, tzinfo=UTC)
 New = Callable[[], Subject]
 

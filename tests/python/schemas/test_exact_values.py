@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any
 
@@ -16,7 +16,7 @@ from google.protobuf import descriptor_pb2
 import strandline as sl
 from support.schemas import Subject, logical, record
 
-UTC = timezone.utc
+UTC = UTC
 PLACED, PAID = record("Placed", item="string"), record("Paid", method="string")
 PROTO3 = 'syntax = "proto3"; import "google/protobuf/timestamp.proto"; '
 

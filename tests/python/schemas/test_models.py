@@ -18,7 +18,7 @@ import strandline as sl
 from support.schemas import Subject, record
 
 FORMATS = ["json", "json-schema", "avro", "protobuf"]
-SINCE = dt.datetime(2026, 1, 1, tzinfo=dt.timezone.utc)
+SINCE = dt.datetime(2026, 1, 1, tzinfo=dt.UTC)
 
 
 class Size(enum.Enum):

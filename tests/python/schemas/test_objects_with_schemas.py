@@ -204,7 +204,7 @@ def test_decimals_keep_their_type_if_compatibility_allows_it(topic: Subject, fir
 
 
 NOON = dt.datetime(2025, 1, 1, 12, 0, 0, 500_000)
-UTC_NOON = NOON.replace(tzinfo=dt.timezone.utc)
+UTC_NOON = NOON.replace(tzinfo=dt.UTC)
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf"])
@@ -364,6 +364,6 @@ def test_pandas_nan_is_null_only_in_nullable_fields(new: Callable[[], Subject]) 
     schema = record("Row", x="double", y=["null", "double"])
     topics[0].register(schema)
     topics[1].register('syntax = "proto3"; message Row { double x = 1; optional double y = 2; }', "PROTOBUF")
-    [value], _ = itertools.starmap(sent, zip(topics, ["avro", "protobuf"], [frame] * 2, strict=True))
+    [value], _ = map(sent, topics, ["avro", "protobuf"], [frame] * 2, strict=True)
     read = [fastavro.schemaless_reader(io.BytesIO(value), schema), *topics[1].rows()]
     assert repr(read) == repr([{"x": math.nan, "y": None}] * 2)

@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, Phase, given, settings, strategies as st
 from support.schemas import Subject, record
 from support.sending import try_send_table
 
-UTC = st.just(dt.timezone.utc)
+UTC = st.just(dt.UTC)
 NANOSECONDS = st.integers(-(2**62), 2**62).map(lambda nanos: nanos // 10 * 10 + 1)
 # The Arrow type and value strategy of each kind of column. Strings are kept too short to be parsed as dates.
 KINDS: list[tuple[pa.DataType, st.SearchStrategy[Any]]] = [

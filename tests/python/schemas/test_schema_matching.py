@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import json
-from datetime import datetime, time, timedelta, timezone
+from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -18,7 +18,7 @@ import strandline as sl
 from support.schemas import Subject, logical, record
 from support.sending import try_send_table
 
-UTC = timezone.utc
+UTC = UTC
 MOMENT = datetime(2024, 1, 1, 12, tzinfo=UTC)
 MILLIS = logical("long", "timestamp-millis")
 PRICE = logical("bytes", "decimal", precision=4, scale=2)

@@ -9,7 +9,7 @@ import itertools
 import json
 import random
 from collections.abc import Callable, Iterator
-from datetime import date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from typing import Any
 
@@ -22,7 +22,7 @@ import strandline as sl
 from support.random_json import plain, random_object
 from support.schemas import Subject, avro, logical, record, seeds
 
-EPOCH = datetime(1970, 1, 1, tzinfo=timezone.utc)
+EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @pytest.fixture(scope="module")
@@ -271,7 +271,7 @@ def holds(cell: Any, value: Any) -> bool:
     if isinstance(cell, dict) and isinstance(value, dict):
         return set(value) <= set(cell) and all(holds(own, value.get(name)) for name, own in cell.items())
     if isinstance(cell, list) and isinstance(value, list):
-        return len(cell) == len(value) and all(map(holds, cell, value))
+        return len(cell) == len(value) and all(map(holds, cell, value, strict=True))
     if isinstance(cell, str) and cell != value:
         cell = json.loads(cell)
     return bool(cell == value and isinstance(cell, bool) == isinstance(value, bool))

@@ -28,7 +28,7 @@ from google.protobuf import descriptor_pb2, descriptor_pool, message_factory, ti
 
 import strandline as sl
 
-UTC = datetime.timezone.utc
+UTC = datetime.UTC
 Send = Callable[..., str]
 
 

@@ -57,7 +57,7 @@ def test_client_is_denied_until_an_acl_grants_permission() -> None:
 def test_cli_manages_acls() -> None:
     with sl.Cluster(authorizer_class_name=AUTHORIZER, super_users="User:ANONYMOUS") as cluster:
 
-        def run(*args: str) -> "subprocess.CompletedProcess[str]":
+        def run(*args: str) -> subprocess.CompletedProcess[str]:
             command = [BINARY, "acls", *args, "-b", cluster.bootstrap_servers]
             return subprocess.run(command, capture_output=True, text=True, timeout=60)
 

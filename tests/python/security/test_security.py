@@ -143,7 +143,7 @@ def test_security_settings_are_validated_at_connect(tmp_path: Path) -> None:
 
 
 def test_a_token_provider_may_return_an_expiry_in_any_form() -> None:
-    now = datetime.datetime.now(datetime.timezone.utc)
+    now = datetime.datetime.now(datetime.UTC)
     later = now + datetime.timedelta(hours=1)
     config = {"security_protocol": "SASL_PLAINTEXT", "sasl_mechanism": "OAUTHBEARER"}
     for expires in (later, later.timestamp(), later.timestamp() * 1000):

@@ -6,7 +6,7 @@ import json
 import random
 import tarfile
 from collections.abc import Callable, Iterator
-from datetime import datetime, timezone
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -156,7 +156,7 @@ def test_values_in_one_commit_are_typed_by_their_own_schemas(new: New) -> None:
     )
     number = topic.register({"type": "object", "properties": {"price": {"type": "number"}, "any": {}}}, "JSON")
     topic.send(number, b'{"price": 2, "any": [1], "more": {"a.b": true}}')
-    found, epoch = [plain(row) for row in rows(topic)], datetime(1970, 1, 1, tzinfo=timezone.utc)
+    found, epoch = [plain(row) for row in rows(topic)], datetime(1970, 1, 1, tzinfo=UTC)
     assert found == [
         {"id": 1, "at": epoch},
         {"id": 2, "at_string": "146140482-04-24T15:36:27.904Z"},

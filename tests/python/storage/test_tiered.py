@@ -129,7 +129,7 @@ def test_a_scan_reads_the_store_without_a_broker(tmp_path: Path, store: Path) ->
     # Scan a range in the middle by offset (after a pickle round trip, as in another process) and by time.
     part = pickle.loads(pickle.dumps(topic.scan(start=37, end=53, key_format="text")))
     assert part.to_pyarrow()["offset"].to_pylist() == list(range(37, 53))
-    since = dt.datetime.fromtimestamp(1_700_000_000.070, dt.timezone.utc)
+    since = dt.datetime.fromtimestamp(1_700_000_000.070, dt.UTC)
     assert topic.scan(start=since, limit=3).to_pyarrow()["offset"].to_pylist() == [70, 71, 72]
     with pytest.raises(sl.errors.UnknownTopicOrPartitionError, match="has flights"):
         data.topic("trains")
@@ -153,7 +153,7 @@ def test_a_scan_of_a_cluster_reads_old_records_from_the_store(tmp_path: Path, cl
     cluster.admin().delete_records({("flights", 0): 7})
     settle(cluster)
     assert local_segments(cluster, "flights")[0] > 120
-    old = dt.datetime.fromtimestamp(1_700_000_000.070, dt.timezone.utc)
+    old = dt.datetime.fromtimestamp(1_700_000_000.070, dt.UTC)
     scans = [
         {},
         {"isolation_level": "read_uncommitted"},

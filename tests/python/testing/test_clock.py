@@ -195,8 +195,8 @@ def test_advancing_the_clock_keeps_connections_open(cluster: sl.Cluster) -> None
 def test_a_manual_clock_advances_only_when_the_test_advances_it(cluster: sl.Cluster) -> None:
     clock = cluster.clock
     before = clock.now
-    assert before.tzinfo is dt.timezone.utc
-    assert abs((dt.datetime.now(dt.timezone.utc) - before).total_seconds()) < 60
+    assert before.tzinfo is dt.UTC
+    assert abs((dt.datetime.now(dt.UTC) - before).total_seconds()) < 60
     for given, seconds in {
         "1.5h": 5400,
         "250ms": 0.25,
@@ -225,7 +225,7 @@ def test_advance_rejects_invalid_durations(cluster: sl.Cluster, wrong: object) -
 def test_only_a_manual_clock_can_be_advanced() -> None:
     with sl.Cluster() as cluster:
         before = cluster.clock.now
-        assert before <= cluster.clock.now <= dt.datetime.now(dt.timezone.utc)
+        assert before <= cluster.clock.now <= dt.datetime.now(dt.UTC)
         assert "the machine's" in repr(cluster.clock)
         with pytest.raises(RuntimeError, match="manual"):
             cluster.clock.advance("1s")

@@ -1,13 +1,13 @@
 """Injected request faults: a broker rejects requests to a given API with a chosen error."""
 
 from collections.abc import Iterator
-from typing import Literal, TypeAlias
+from typing import Literal
 
 import pytest
 
 import strandline as sl
 
-Isolation: TypeAlias = Literal["thread", "process"]
+type Isolation = Literal["thread", "process"]
 
 
 @pytest.fixture

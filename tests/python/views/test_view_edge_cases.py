@@ -195,7 +195,7 @@ def test_retention_stops_a_view_unless_it_starts_at_earliest(cluster: sl.Cluster
 
 
 def test_retention_before_the_start_does_not_stop_a_view(cluster: sl.Cluster) -> None:
-    now = dt.datetime.now(dt.timezone.utc)
+    now = dt.datetime.now(dt.UTC)
     cluster.create_topic("orders", retention_ms="7d")
     for days in (6, 4, 1):
         put(cluster, "orders", {days: order("a", days)}, timestamp=now - dt.timedelta(days=days))
@@ -216,7 +216,7 @@ def test_retention_before_the_start_does_not_stop_a_view(cluster: sl.Cluster) ->
 def test_rows_older_than_relative_start_expire_at_the_next_refresh() -> None:
     with sl.Cluster(clock="manual") as cluster:
         query = "SELECT count(*) AS n FROM orders"
-        now = dt.datetime.now(dt.timezone.utc)
+        now = dt.datetime.now(dt.UTC)
         put(cluster, "orders", {1: order("a", 1)}, timestamp=now - dt.timedelta(hours=3))
         put(cluster, "orders", {2: order("a", 1)}, timestamp=now)
         put(cluster, "orders", {3: order("a", 1)}, timestamp=now - dt.timedelta(minutes=50))

@@ -290,7 +290,7 @@ def test_fatal_error_is_found_in_a_cause_or_an_exception_group() -> None:
     wrapper = RuntimeError("cannot bill")
     wrapper.__cause__ = sl.errors.ProducerFencedError()
     assert classifier.classify(wrapper) is FailureKind.FATAL
-    assert classifier.classify(ExceptionGroup("tasks", [ValueError(), wrapper])) is FailureKind.FATAL  # noqa: F821
+    assert classifier.classify(ExceptionGroup("tasks", [ValueError(), wrapper])) is FailureKind.FATAL
 
     wrapper.__cause__ = wrapper
     assert classifier.classify(wrapper) is FailureKind.OUTAGE

@@ -93,7 +93,7 @@ class Simulation(pool.Pool[sl.Message]):
         self.given_up.append(message.offset)
         self.finish([message])
 
-    def run(self, seconds: float = 3600) -> "Simulation":
+    def run(self, seconds: float = 3600) -> Simulation:
         while (self.unread or self.schedule.size) and self.now < seconds:
             if self.control.is_stopping and not self.in_flight:
                 break

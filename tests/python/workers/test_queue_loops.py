@@ -50,7 +50,7 @@ class Wrapper:
     def __init__(self, items: Iterable[Any], *, is_cycle: bool) -> None:
         self.items, self.cycle = iter(items), is_cycle and self
 
-    def __iter__(self) -> "Wrapper":
+    def __iter__(self) -> Wrapper:
         return self
 
     def __next__(self) -> Any:
