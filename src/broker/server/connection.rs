@@ -41,6 +41,8 @@ use super::read_ahead::ReadAheadStream;
 
 /// The total request size at which a burst is closed.
 const MAX_BURST_BYTES: usize = 256 << 10;
+/// The least that a request counts towards its burst, because one log write combines at most 64 batches.
+const MIN_BURST_REQUEST_BYTES: usize = MAX_BURST_BYTES / 64;
 /// The largest response that is worth copying to share a socket write with its predecessor.
 const MAX_COALESCED_RESPONSE_BYTES: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
@@ -254,7 +256,8 @@ async fn process_requests<P: RequestPipeline>(
                 let mut request = RunningRequest::new(handling, request_bytes, class, pipeline.is_empty());
                 let first_poll = poll_once(&mut request, burst.is_some()).await;
 
-                let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + request_bytes));
+                let counted_bytes = request_bytes.max(MIN_BURST_REQUEST_BYTES);
+                let burst = burst.map(|(burst, burst_bytes)| (burst, burst_bytes + counted_bytes));
                 let may_extend_burst = has_more && first_poll.is_pending();
                 open_burst = burst.filter(|(_, burst_bytes)| may_extend_burst && *burst_bytes < MAX_BURST_BYTES);
 

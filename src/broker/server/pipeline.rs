@@ -7,8 +7,11 @@ use strandline_broker::{Listener, ResponseAction, ResponseActionFuture};
 use strandline_common::wake_tracker::WakeTracker;
 use strandline_protocol::ApiKey;
 
-/// The maximum number of in-flight requests per connection.
+/// The maximum number of in-flight requests per connection, other than unfinished writes.
 pub(super) const MAX_IN_FLIGHT_REQUESTS: usize = 64;
+/// The maximum number of unfinished writes. A connection completes at most this many in the time of one replicated
+/// sync, which can be 100 ms on a saturated disk.
+const MAX_IN_FLIGHT_WRITES: usize = 256;
 /// The size of buffered requests and responses at which a connection stops reading. An empty pipeline accepts a request
 /// of any size.
 pub(super) const MAX_BUFFERED_BYTES: usize = 1 << 20;
@@ -122,6 +125,11 @@ impl RunningRequest {
 }
 
 impl InFlightRequest {
+    #[inline]
+    fn is_unfinished_write(&self) -> bool {
+        matches!(self, InFlightRequest::Running(request) if request.concurrency_class.is_write())
+    }
+
     /// Returns the approximate memory usage, in bytes.
     #[inline]
     pub(super) fn buffered_bytes(&self) -> usize {
@@ -178,7 +186,9 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
     fn may_read(&self) -> bool {
         let mut produce_bytes = 0;
         let mut other_bytes = 0;
+        let mut write_count = 0;
         for slot in self {
+            write_count += usize::from(slot.is_unfinished_write());
             match slot {
                 InFlightRequest::Running(request) if request.concurrency_class == RequestConcurrencyClass::Produce => {
                     produce_bytes += request.request_bytes;
@@ -186,7 +196,9 @@ impl RequestPipeline for VecDeque<InFlightRequest> {
                 other => other_bytes += other.buffered_bytes(),
             }
         }
-        self.len() < MAX_IN_FLIGHT_REQUESTS && produce_bytes < MAX_PRODUCE_BYTES && other_bytes < MAX_BUFFERED_BYTES
+
+        let has_free_slot = write_count < MAX_IN_FLIGHT_WRITES && self.len() - write_count < MAX_IN_FLIGHT_REQUESTS;
+        has_free_slot && produce_bytes < MAX_PRODUCE_BYTES && other_bytes < MAX_BUFFERED_BYTES
     }
 
     #[inline]
@@ -278,6 +290,18 @@ mod tests {
             pipeline.push(InFlightRequest::Running(request));
         }
         assert_eq!(pipeline.len(), 5);
+    }
+
+    #[test]
+    fn hundreds_of_small_writes_await_a_sync_together() {
+        for class in [RequestConcurrencyClass::Produce, RequestConcurrencyClass::Group] {
+            let mut pipeline = VecDeque::<InFlightRequest>::new();
+            while pipeline.may_read() {
+                let request = RunningRequest::new(Box::pin(std::future::pending()), 200, class, false);
+                pipeline.push(InFlightRequest::Running(request));
+            }
+            assert_eq!(pipeline.len(), MAX_IN_FLIGHT_WRITES);
+        }
     }
 
     #[test]
