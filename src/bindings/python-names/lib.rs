@@ -28,11 +28,7 @@ impl LazyAttribute {
     }
 
     /// Calls the function or class.
-    pub fn call<'py>(
-        &self,
-        py: Python<'py>,
-        arguments: impl PyCallArgs<'py>,
-    ) -> PyResult<Bound<'py, PyAny>> {
+    pub fn call<'py>(&self, py: Python<'py>, arguments: impl PyCallArgs<'py>) -> PyResult<Bound<'py, PyAny>> {
         self.call_with(py, arguments, None)
     }
 

@@ -114,7 +114,7 @@ impl Drop for AppendStallMonitor {
 fn leaving_a_worker_free<T>(append: impl FnOnce() -> T) -> T {
     let workers = Handle::try_current().map_or(usize::MAX, |runtime| runtime.metrics().num_workers());
     let occupy = |occupied: usize| (occupied + 1 < workers).then_some(occupied + 1);
-    if OCCUPIED_WORKERS.fetch_update(Ordering::SeqCst, Ordering::SeqCst, occupy).is_err() {
+    if OCCUPIED_WORKERS.try_update(Ordering::SeqCst, Ordering::SeqCst, occupy).is_err() {
         return blocking::in_place(append);
     }
 

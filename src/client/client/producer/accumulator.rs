@@ -484,6 +484,6 @@ impl TopicBatchQueues {
 impl BufferMemory {
     fn reserve(&self, size: usize) -> bool {
         let add = |used: usize| (used == 0 || used + size <= self.limit).then_some(used + size);
-        self.used.fetch_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
+        self.used.try_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
     }
 }

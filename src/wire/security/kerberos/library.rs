@@ -315,15 +315,19 @@ macro_rules! owner {
 
 owner!(
     /// A principal or a service.
-    Name, gss_release_name
+    Name,
+    gss_release_name
 );
 owner!(
     /// The tickets of a client, or the keys of a service.
-    Credential, gss_release_cred
+    Credential,
+    gss_release_cred
 );
 owner!(
     /// The state of one login.
-    Context, gss_delete_sec_context, null_mut()
+    Context,
+    gss_delete_sec_context,
+    null_mut()
 );
 
 /// The result of one step of the client's side of the handshake.
