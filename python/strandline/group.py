@@ -20,16 +20,9 @@ from typing import TYPE_CHECKING, NamedTuple
 from strandline.errors import GroupIdNotFoundError, KafkaError, UnsupportedVersionError
 
 if TYPE_CHECKING:
-    from typing_extensions import disjoint_base
-
     from strandline._strandline import Admin
     from strandline.types import GroupDescription, QueueMessageCounts, RedriveResult, TopicPartition
     from strandline.typing import TopicName
-else:
-
-    def disjoint_base(kind: type) -> type:
-        """Return the class unchanged. Only type checkers use this marker, for tuples with extra attributes."""
-        return kind
 
 
 __all__ = ["Group", "Lag"]
@@ -40,7 +33,6 @@ class _Offsets(NamedTuple):
     end: int
 
 
-@disjoint_base
 class Lag(_Offsets):
     """A group's progress in one partition.
 

@@ -20,7 +20,6 @@ UNSUITED = {
     "test_ctrl_c_terminates_process_during_read": "its subprocess needs polars or DuckDB",
     "test_sql_command_supports_scan_output_formats": "its subprocess needs DuckDB",
     "test_a_dict_that_changes_during_serialization_raises": "without the GIL, a snapshot of the dict is serialized",
-    "test_default_socket_options": "conda-forge's Python lacks socket.TCP_NOTSENT_LOWAT",
     "test_gc_callback_can_reenter_an_object_during_a_call": "gc.set_threshold cannot force a collection",
 }
 

@@ -202,7 +202,12 @@ def in_one_unit(cells: list[Any]) -> list[Any]:
     unit = sys.modules["numpy"].result_type("M8[ms]", *units)
 
     def converted(cell: Any) -> Any:
-        return cell.astype(unit) if cell != cell or cell.astype(unit).astype(cell.dtype) == cell else cell
+        # On overflow, NumPy either raises or wraps around, depending on its version.
+        try:
+            in_unit = cell.astype(unit)
+            return in_unit if cell != cell or in_unit.astype(cell.dtype) == cell else cell
+        except OverflowError:
+            return cell
 
     return [converted(cell) if type(cell).__name__ == "datetime64" else cell for cell in cells]
 

@@ -51,8 +51,8 @@ impl AbortedTxn {
         let mut bytes = [0; ENTRY_LEN];
         bytes[..2].copy_from_slice(&VERSION.to_be_bytes());
         let fields = [self.producer_id, self.first_offset, self.last_offset, self.last_stable_offset];
-        for (chunk, field) in bytes[2..].chunks_exact_mut(8).zip(fields) {
-            chunk.copy_from_slice(&field.to_be_bytes());
+        for (chunk, field) in bytes[2..].as_chunks_mut().0.iter_mut().zip(fields) {
+            *chunk = field.to_be_bytes();
         }
         bytes
     }

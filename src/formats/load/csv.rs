@@ -22,7 +22,7 @@ use super::padding::Unpadded;
 use super::{RecordBatches, batches};
 
 /// The candidate separators, tried if the user does not specify one.
-const SEPARATORS: [u8; 4] = [b',', b';', b'\t', b'|'];
+const SEPARATORS: [u8; 4] = *b",;\t|";
 /// The number of leading bytes used to detect a file's separator and header.
 const SAMPLE_BYTES: u64 = 64 << 10;
 

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Blocks are decompressed directly into the caller's buffer. The tests check that the decoder accepts exactly the
-//! frames that `lz4_flex` does, because stored batches may have been validated by either.
+//! frames that `lz4_flex` 0.14 does, because stored batches may have been validated by either.
 
 mod block;
 #[cfg(test)]
@@ -40,6 +40,8 @@ pub(super) fn compress(input: &[u8], out: &mut Vec<u8>) -> Result<(), Compressio
     let frame = FrameInfo::new().block_size(BlockSize::Max64KB).block_mode(BlockMode::Independent);
     let mut encoder = FrameEncoder::with_frame_info(frame, out);
     encoder.write_all(input).map_err(malformed)?;
+    // Without a flush, a frame of one block would spend 8 bytes on its content size.
+    encoder.flush().map_err(malformed)?;
     encoder.finish().map(drop).map_err(malformed)
 }
 

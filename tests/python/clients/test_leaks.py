@@ -191,9 +191,9 @@ def check(rounds: int, *ways: str) -> None:
     """Run the given workloads in each round, and fail if the process's resource usage grows."""
     work = textwrap.indent("".join(map(textwrap.dedent, ways)), "    ")
     script = textwrap.dedent(BEGIN) + work + textwrap.dedent(END)
-    done = subprocess.run(
-        [sys.executable, "-c", script, str(rounds)], capture_output=True, text=True, timeout=280, check=False
-    )
+    # Python warns about every fork of a process with threads.
+    command = [sys.executable, "-Wignore:This process:DeprecationWarning", "-c", script, str(rounds)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.endswith("well\n")
     assert done.stderr == ""

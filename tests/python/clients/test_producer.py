@@ -103,7 +103,7 @@ def test_all_timestamp_types_convert_to_same_instant(cluster: sl.Cluster, topic:
         day = producer.send(topic.name, b"v", timestamp=date(2013, 1, 1)).result()
         assert day.timestamp == 1_356_998_400_000
         wrong: Any
-        for wrong in (1.5, True, pd.NaT, np.datetime64("NaT")):
+        for wrong in (1.5, True, pd.NaT, np.datetime64("NaT", "ms")):
             with pytest.raises(TypeError, match="milliseconds"):
                 producer.send(topic.name, b"v", timestamp=wrong)
         frame = pl.DataFrame({"v": ["x"], "at": [TEN]})

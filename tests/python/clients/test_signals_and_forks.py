@@ -15,8 +15,8 @@ from support.soak import TIMES
 
 
 def run(script: str, *arguments: str, timeout: float = 60) -> subprocess.CompletedProcess[str]:
-    """Run a script in a new interpreter."""
-    command = [sys.executable, "-c", textwrap.dedent(script), *arguments]
+    """Run a script in a new interpreter, without Python's warning about every fork of a process with threads."""
+    command = [sys.executable, "-Wignore:This process:DeprecationWarning", "-c", textwrap.dedent(script), *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=timeout, check=False)
 
 

@@ -31,6 +31,9 @@ with sl.Cluster(sys.argv[1]) as cluster, cluster.producer(linger_ms=0) as produc
         producer.send("t", b"").result()
 """
 
+# Linux's value, because some Python builds do not define the constant.
+TCP_NOTSENT_LOWAT = 25
+
 
 @contextlib.contextmanager
 def sockets_of(cluster: sl.Cluster) -> Iterator[dict[str, socket.socket]]:
@@ -57,7 +60,7 @@ def test_default_socket_options() -> None:
         for side in ("client", "accepted"):
             assert sockets[side].getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
             assert sockets[side].getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 30
-        assert sockets["accepted"].getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == 128 << 10
+        assert sockets["accepted"].getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT) == 128 << 10
 
         send_buffer = (socket.SOL_SOCKET, socket.SO_SNDBUF)
         assert sockets["listener"].getsockopt(*send_buffer) == untouched.getsockopt(*send_buffer)

@@ -16,7 +16,7 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from opentelemetry import baggage, context, propagate, trace
 from opentelemetry.instrumentation.aiokafka import AIOKafkaInstrumentor
 from opentelemetry.instrumentation.distro import DefaultDistro
-from opentelemetry.sdk.trace import ReadableSpan, SpanProcessor, TracerProvider
+from opentelemetry.sdk.trace import ReadableSpan, Span, Tracer, TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
@@ -255,7 +255,7 @@ def test_table_has_one_span_and_unchanged_records(traces: Traces, cluster: sl.Cl
     assert stored(topic) == [[]] * 4
 
 
-@pytest.mark.parametrize("stage", ["on_start", "on_end", "inject"])
+@pytest.mark.parametrize("stage", ["start_span", "end", "inject"])
 def test_tracing_failure_does_not_fail_a_send(
     traces: Traces,
     cluster: sl.Cluster,
@@ -270,9 +270,8 @@ def test_tracing_failure_does_not_fail_a_send(
     def fail(*_arguments: object, **_options: object) -> None:
         raise BrokenError
 
-    processor = SpanProcessor()
-    traces.provider.add_span_processor(processor)
-    monkeypatch.setattr(propagate if stage == "inject" else processor, stage, fail)
+    owner = {"start_span": Tracer, "end": Span, "inject": propagate}[stage]
+    monkeypatch.setattr(owner, stage, fail)
     with cluster.producer() as producer:
         for _ in range(2):
             producer.send(topic, "tea", headers=iter([("source", b"shop")])).result()

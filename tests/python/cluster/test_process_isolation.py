@@ -3,7 +3,6 @@
 import contextlib
 import errno
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -14,21 +13,21 @@ from pathlib import Path
 import pytest
 
 import strandline as sl
+from support.waiting import until
+
+
+def has_exited(pid: int) -> bool:
+    try:
+        status = Path(f"/proc/{pid}/status").read_text()
+    except FileNotFoundError, ProcessLookupError:
+        return True
+    # The main thread becomes a zombie before the other threads have exited.
+    return "State:\tZ" in status and "Threads:\t1\n" in status
 
 
 def wait_gone(pids: list[int]) -> None:
     """Wait until all of these processes have exited."""
-    for pid in pids:
-        try:
-            process = os.pidfd_open(pid)
-        except ProcessLookupError:
-            continue
-        try:
-            poll = select.poll()
-            poll.register(process, select.POLLIN)
-            assert poll.poll(60_000), f"process {pid} still runs"
-        finally:
-            os.close(process)
+    until(f"the processes {pids} have exited", lambda: all(map(has_exited, pids)))
 
 
 def pids(cluster: sl.Cluster) -> list[int]:
@@ -88,7 +87,7 @@ def test_restarted_broker_is_a_new_process_on_the_same_port() -> None:
         cluster.create_topic("t")
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="waits on a pidfd")
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 def test_an_unexpected_exit_of_a_broker_is_reported() -> None:
     with sl.Cluster(
         brokers=3, isolation="process", broker_session_timeout_ms=2000, broker_heartbeat_interval_ms=500
@@ -143,7 +142,7 @@ ENDS = {
 }
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="waits on a pidfd")
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
 @pytest.mark.parametrize(("end", "code"), ENDS.values(), ids=ENDS.keys())
 def test_brokers_exit_with_their_parent(end: str, code: int) -> None:
     script = textwrap.dedent(PARENT) + end

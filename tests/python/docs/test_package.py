@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
+from typing import TypeAliasType
 
 import strandline
 
@@ -73,18 +74,20 @@ def test_every_python_name_called_from_rust_exists() -> None:
 
 def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # The allowlist covers: libraries imported only for type checking; `Literal` aliases, which stubtest treats as
-    # unions; the modules that import Ray or Spark; cached functions; classes defined inside functions; `NoneType`; and
-    # a named tuple subclass.
+    # unions; the modules that import Ray or Spark; cached functions; classes defined inside functions; `NoneType`; a
+    # union in a tuple; and a named tuple subclass.
     allowed = tmp_path / "allowed"
     names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|\w+\.\w+\.pa|_sql\.view_tables\._types"
-    names += r"|explore\.\w+\.(Expectation|Kind|Verdict)|scan\._(ray|spark)_source.*"
+    names += r"|scan\._(ray|spark)_source.*"
     names += r"|scan\._conversions\.(DTypeLike|NDArray)"
     names += r"|typing\.(Format|FrameKind|ValueFormat|KeyReading|ValueReading)"
     names += r"|scan\._dask_frame\._is_unparsable|pipeline\._sql\.(parsed|references_to)"
-    names += r"|explore\._clients\.\w+@\d+|_sending\.objects\._NONE|_jobs\.status\.(Job|Pipeline)Status"
+    names += r"|explore\._clients\.\w+@\d+|_sending\.objects\._(NONE|GROUPS)|_jobs\.status\.(Job|Pipeline)Status"
     names += r"|_jobs\.monitoring\.Handler@\d+|export\._target\.Startup|view\._functions\._catalog"
-    # psycopg's own overloads.
-    names += r"|postgres\._database\.Connection\.cursor"
+    # stubtest does not understand type parameters or `type` statements in source files.
+    aliases = {name for module in modules() for name, value in vars(module).items() if isinstance(value, TypeAliasType)}
+    private_aliases = "|".join(sorted(aliases))
+    names += rf"|.+\.__type_params__|(?!_strandline\.)[\w.]+\.({private_aliases})"
     allowed.write_text(rf"strandline\.({names})")
     # Skip these libraries: the stub's signatures do not depend on their types, and analyzing them takes a minute.
     libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"

@@ -46,7 +46,7 @@ fn any_frame() -> impl Strategy<Value = (Vec<u8>, Vec<u8>)> {
 fn assert_same_as_lz4_flex(frame: &[u8]) {
     let mut expected = vec![7; 100];
     let mut actual = expected.clone();
-    let is_valid = lz4_flex::frame::FrameDecoder::new(frame).read_to_end(&mut expected).is_ok();
+    let is_valid = lz4_flex_released::frame::FrameDecoder::new(frame).read_to_end(&mut expected).is_ok();
 
     assert_eq!(decompress(frame, usize::MAX, &mut actual).is_ok(), is_valid);
     assert!(!is_valid || actual == expected);
