@@ -35,7 +35,9 @@ def main() -> None:
     with TemporaryDirectory() as name:
         directory = Path(name)
         use(directory)
-        found = {line for path in directory.glob("*.classes") for line in path.read_text().splitlines()}
+        lines = [line for path in directory.glob("*.classes") for line in path.read_text().splitlines()]
+        # Each list numbers its classes, so only their names can be merged. Lines with `@` describe lambdas.
+        found = {line.split()[0] for line in lines if not line.startswith(("#", "@"))}
         class_list = directory / "every.classes"
         class_list.write_text("\n".join(sorted(found)))
         temporary_archive = CLASSES.with_suffix(f".{os.getpid()}")
