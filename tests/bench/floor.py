@@ -67,7 +67,8 @@ def main() -> None:
     parser.add_argument("--set", action="append", default=[], metavar="KEY=VALUE", help="a config of the brokers")
     parser.add_argument("--write", action="store_true", help="write the table into the benchmarks page")
     options = parser.parse_args()
-    settings = dict(setting.split("=", 1) for setting in options.set)
+    # The baseline does not sync either.
+    settings = {"log.write.caching": "true"} | dict(setting.split("=", 1) for setting in options.set)
     rows = []
     with tempfile.TemporaryDirectory(prefix="bench-floor-") as directory:
         floor = Path(directory, "floor")
