@@ -143,9 +143,9 @@ def test_readme_names_the_workload_with_the_lowest_cpu_efficiency() -> None:
         r"^\| ([^|]+) \|[^|]+\|[^|]+\| ([\d.]+) (?:\|[^|;]+;[^|;]+){2}\|$", benchmark_pages(), re.MULTILINE
     )
     workload, factor = min(rows, key=lambda row: float(row[1]))
-    assert workload.startswith("First read of a cached backlog")
+    assert workload == "Produce JSON events with lz4"
 
-    [claimed] = re.findall(r"first read of a backlog\S+ at (\S+) times", readme_prose())
+    [claimed] = re.findall(r"small lz4 batches\S+ at (\S+) times", readme_prose())
     assert float(claimed) == pytest.approx(1 / float(factor), rel=0.03)
 
 
