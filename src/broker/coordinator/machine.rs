@@ -204,12 +204,14 @@ pub struct CoordinatorWrite<R> {
     pub records: Vec<R>,
     /// How the write belongs to a producer's transaction. `None` for the coordinator's own records.
     pub transactional: Option<TransactionalWrite>,
+    /// Whether nothing waits for the write, so that it may share the sync of a later one.
+    pub is_deferrable: bool,
 }
 
 impl<R> CoordinatorWrite<R> {
     /// Creates a non-transactional write.
     pub fn new(id: CoordinatorWriteId, records: Vec<R>) -> CoordinatorWrite<R> {
-        CoordinatorWrite { id, records, transactional: None }
+        CoordinatorWrite { id, records, transactional: None, is_deferrable: false }
     }
 
     /// Returns whether there is nothing to append.

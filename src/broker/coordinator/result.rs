@@ -154,7 +154,7 @@ impl PendingGroupWrites {
         debug_assert!(!self.is_pending(id), "write ids are never reused");
 
         self.pending.insert(id, actions);
-        step.writes.push(GroupCoordinatorWrite { id, records, transactional });
+        step.writes.push(GroupCoordinatorWrite { id, records, transactional, is_deferrable: false });
     }
 
     /// Removes and returns the actions that wait for a write.

@@ -5,6 +5,7 @@ use strandline_common::ids::Timestamp;
 use strandline_log::{AppendError, AppendInfo};
 use strandline_record::Batch;
 
+use super::durability::StoreTiming;
 use super::error::PartitionAppendError;
 use super::partition::{NON_TRANSACTIONAL, Partition, PendingProduceAck, RequiredAcks};
 
@@ -21,7 +22,7 @@ impl Partition {
         now: Timestamp,
         acks: RequiredAcks,
     ) -> Result<Vec<(AppendInfo, Option<PendingProduceAck>)>, PartitionAppendError> {
-        let appended = self.append_with(NON_TRANSACTIONAL, acks, |log| {
+        let appended = self.append_with(NON_TRANSACTIONAL, acks, StoreTiming::Immediate, |log| {
             log.append_coalesced(batches, self.leader_epoch(), NON_TRANSACTIONAL, now)
         });
         let (coalesced, replication) = match appended {

@@ -27,13 +27,31 @@ use super::waiters::PartitionWaiter;
 
 /// How long to wait before syncing again after an error that has lost no data, such as too many open files.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a deferred append waits to share the sync of a later one.
+const DEFERRED_STORE_DELAY: Duration = Duration::from_millis(10);
+
+/// When a leader stores an append.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum StoreTiming {
+    Immediate,
+    /// With the next append, or after [`DEFERRED_STORE_DELAY`]. A sync that started now would delay the next append.
+    Deferred,
+}
 
 impl Partition {
     /// Returns the ends of this partition's locked log, and arranges for its unstored records to be stored when due.
     pub(super) fn log_ends(&self, log: &Log) -> LogEnds {
+        self.log_ends_with(log, StoreTiming::Immediate)
+    }
+
+    /// Like [`Partition::log_ends`], but `timing` determines when unacknowledged records are due.
+    pub(super) fn log_ends_with(&self, log: &Log, timing: StoreTiming) -> LogEnds {
         let ends = LogEnds { log_end: log.log_end_offset(), committable_end: log.committable_end() };
         if ends.committable_end < ends.log_end {
-            self.request_store(log);
+            match timing {
+                StoreTiming::Immediate => self.request_store(log),
+                StoreTiming::Deferred => self.request_store_after(DEFERRED_STORE_DELAY),
+            }
         } else if log.config().flush_ms < i64::MAX && log.needs_storing() {
             self.request_store_after(Duration::from_millis(log.config().flush_ms.max(0).unsigned_abs()));
         }

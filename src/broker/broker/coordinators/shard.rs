@@ -236,7 +236,7 @@ impl<C: Coordinator> CoordinatorShard<C> {
             return Ok(None);
         }
 
-        let CoordinatorWrite { records, transactional, .. } = write;
+        let CoordinatorWrite { records, transactional, is_deferrable, .. } = write;
         let (guard, transaction_version) = match transactional {
             Some(TransactionalWrite::Records { guard, .. }) => (guard, 0),
             Some(TransactionalWrite::End(end)) => (TxnVerificationGuard::Open, end.version),
@@ -257,7 +257,11 @@ impl<C: Coordinator> CoordinatorShard<C> {
         })?;
 
         let append_options = AppendOptions { origin: AppendOrigin::Coordinator, guard, transaction_version };
-        let appended = self.partition.append_as_leader(batch, append_options, now, RequiredAcks::All);
+        let appended = if is_deferrable {
+            self.partition.append_deferrable(batch, append_options, now)
+        } else {
+            self.partition.append_as_leader(batch, append_options, now, RequiredAcks::All)
+        };
         // Only the first of a series of failures is logged.
         let was_failing = transactional.is_none() && self.is_failing.swap(appended.is_err(), Ordering::Relaxed);
 

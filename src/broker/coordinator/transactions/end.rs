@@ -64,11 +64,10 @@ pub(super) fn decide(
     let requested = request.producer;
     // Detect a retry after a lost response. If the original request exhausted the epochs, the retry carries the
     // previous producer ID.
-    let is_complete = matches!(transaction.state, TransactionState::CompleteCommit | TransactionState::CompleteAbort);
     let is_epoch_bumped = requested.id == producer.id && i32::from(requested.epoch) + 1 == i32::from(producer.epoch);
     let is_id_replaced =
         requested == ProducerIdAndEpoch { id: transaction.previous_id, epoch: LAST_EPOCH } && producer.epoch == 0;
-    let is_retry = bumps_epoch && is_complete && (is_epoch_bumped || is_id_replaced);
+    let is_retry = bumps_epoch && transaction.state.is_complete() && (is_epoch_bumped || is_id_replaced);
 
     if requested.id != producer.id && !is_retry {
         return reject(ErrorCode::INVALID_PRODUCER_ID_MAPPING);

@@ -4,6 +4,10 @@
 //! A pure function turns each request into a `TxnRequestDecision`. A change takes effect only once it is written, and
 //! the client gets its response after that. Once a commit or abort is written, the coordinator sends a marker to each
 //! partition in the transaction. The transaction is complete when all markers are written.
+//!
+//! The record that completes a transaction takes effect as soon as it is appended, which saves a sync. Crash: without
+//! that record, the next coordinator only repeats the markers. The next transaction cannot have begun, because its
+//! first record follows in the same log.
 
 mod runtime_hooks;
 
@@ -162,6 +166,13 @@ struct TransactionalIdState {
 struct TxnPostWriteActions {
     changes: Vec<(String, Option<TransactionMetadata>)>,
     reply: Option<(PendingRequestId, Reply)>,
+}
+
+impl TxnPostWriteActions {
+    /// Returns whether the write only records that all markers of a transaction are written.
+    fn is_completion(&self) -> bool {
+        matches!(&self.changes[..], [(_, Some(transaction))] if transaction.state.is_complete())
+    }
 }
 
 /// The transactional IDs of one partition of `__transaction_state`.
@@ -385,8 +396,11 @@ impl TxnCoordinatorShard {
 
         let id = CoordinatorWriteId(self.next_write);
         self.next_write += 1;
-        self.writes.insert(id, TxnPostWriteActions { changes, reply });
-        step.writes.push(machine::CoordinatorWrite::new(id, records));
+
+        let actions = TxnPostWriteActions { changes, reply };
+        let is_deferrable = actions.is_completion();
+        self.writes.insert(id, actions);
+        step.writes.push(machine::CoordinatorWrite { id, records, transactional: None, is_deferrable });
     }
 
     /// Applies a state that is in the log.

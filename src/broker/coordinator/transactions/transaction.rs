@@ -82,9 +82,14 @@ impl TransactionState {
         matches!(self, TransactionState::PrepareCommit | TransactionState::PrepareAbort)
     }
 
+    /// Returns whether a transaction has ended and all its markers are written.
+    pub(super) fn is_complete(self) -> bool {
+        matches!(self, TransactionState::CompleteCommit | TransactionState::CompleteAbort)
+    }
+
     /// Returns whether there is neither an open transaction nor one whose markers are being written.
     pub fn is_idle(self) -> bool {
-        matches!(self, TransactionState::Empty | TransactionState::CompleteCommit | TransactionState::CompleteAbort)
+        self == TransactionState::Empty || self.is_complete()
     }
 }
 

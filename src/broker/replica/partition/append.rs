@@ -10,6 +10,7 @@ use strandline_metrics::traffic::TopicCounterKind;
 use strandline_protocol::ErrorCode;
 
 use super::{NON_TRANSACTIONAL, Partition, PendingProduceAck, ReplicaRole};
+use crate::durability::StoreTiming;
 use crate::error::PartitionAppendError;
 use crate::isr::LeaderState;
 use crate::waiters::PartitionWaiter;
@@ -80,7 +81,23 @@ impl Partition {
         now: Timestamp,
         acks: RequiredAcks,
     ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
-        self.append_with(options, acks, |log| log.append(records, self.leader_epoch(), options, now))
+        let append = |log: &mut Log| log.append(records, self.leader_epoch(), options, now);
+        self.append_with(options, acks, StoreTiming::Immediate, append)
+    }
+
+    /// Like [`Partition::append_as_leader`] with [`RequiredAcks::All`], for batches that no request waits for. They
+    /// share the sync of the next append, unless that takes more than a few milliseconds to arrive.
+    ///
+    /// # Errors
+    /// The same as for [`Partition::append_acks_all`].
+    pub fn append_deferrable(
+        &self,
+        records: Bytes,
+        options: AppendOptions,
+        now: Timestamp,
+    ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
+        let append = |log: &mut Log| log.append(records, self.leader_epoch(), options, now);
+        self.append_with(options, RequiredAcks::All, StoreTiming::Deferred, append)
     }
 
     /// Runs `append` if this broker is allowed to append, then updates the high watermark and wakes the followers.
@@ -88,6 +105,7 @@ impl Partition {
         &self,
         options: AppendOptions,
         acks: RequiredAcks,
+        store_timing: StoreTiming,
         append: impl FnOnce(&mut Log) -> Result<AppendInfo, AppendError>,
     ) -> Result<(AppendInfo, Option<PendingProduceAck>), PartitionAppendError> {
         let stalls = &self.shared_state.stalls;
@@ -135,7 +153,8 @@ impl Partition {
 
         // Without followers there is no lag to measure, so skip reading the clock.
         let now = if leadership.is_sole_replica() { Duration::ZERO } else { self.shared_state.now() };
-        let effects = leadership.handle_append(self.log_ends(&inner.log), now, &self.isr_eligibility());
+        let ends = self.log_ends_with(&inner.log, store_timing);
+        let effects = leadership.handle_append(ends, now, &self.isr_eligibility());
         let pending = pending_replication(leadership);
         self.publish_leader_state(inner);
         drop(guard);

@@ -169,6 +169,33 @@ async fn with_write_caching_a_record_is_stored_after_flush_ms() {
 }
 
 #[test]
+fn a_deferrable_append_shares_the_sync_of_the_next_one() {
+    let (manager, partition) = start_alone(&MemoryFs::new(), ManualClock::new(NOW), durable());
+    partition.append_deferrable(batch("EWR"), NON_TRANSACTIONAL, NOW).unwrap();
+    store_all(&manager);
+    assert_eq!(partition.high_watermark(), 0);
+
+    append(&partition, "JFK");
+    assert!(manager.run_store_job());
+    assert_eq!(partition.high_watermark(), 2);
+}
+
+#[tokio::test]
+async fn a_deferrable_append_is_stored_without_a_later_one() {
+    let clock = ManualClock::new(NOW);
+    let (manager, partition) = start_alone(&MemoryFs::new(), clock.clone(), durable());
+    let shutdown = Shutdown::new();
+    manager.start_storing(shutdown.clone());
+
+    for value in ["EWR", "JFK"] {
+        let (_, pending) = partition.append_deferrable(batch(value), NON_TRANSACTIONAL, NOW).unwrap();
+        clock.advance(Duration::from_millis(10));
+        partition.await_replication(pending.unwrap()).await.unwrap();
+    }
+    shutdown.finish().await;
+}
+
+#[test]
 fn a_locked_partition_does_not_delay_the_others() {
     let (manager, locked) = start_alone(&MemoryFs::new(), ManualClock::new(NOW), durable());
     let other = manager.open_blocking(sole_replica(1, durable())).unwrap();

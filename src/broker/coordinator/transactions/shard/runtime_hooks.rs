@@ -8,7 +8,7 @@ use strandline_protocol::{EncodeError, ErrorCode};
 
 use super::{
     ProducerIdRequest, Reply, TransactionConfig, TxnCoordinatorResult, TxnCoordinatorRpc, TxnCoordinatorRpcResult,
-    TxnCoordinatorShard,
+    TxnCoordinatorShard, TxnPostWriteActions,
 };
 use crate::machine::{Coordinator, CoordinatorWriteId, EncodedRecord, ProducerIdAndEpoch};
 use crate::records::CoordinatorRecordError;
@@ -63,6 +63,14 @@ impl Coordinator for TxnCoordinatorShard {
     fn on_metadata(&mut self, image: &MetadataImage, _deleted: &[&str], _now: Timestamp) -> TxnCoordinatorResult {
         self.transaction_version = image.features().get(FEATURE).copied().unwrap_or(0);
         TxnCoordinatorResult::default()
+    }
+
+    fn on_appended(&mut self, id: CoordinatorWriteId, now: Timestamp) -> TxnCoordinatorResult {
+        if self.writes.get(&id).is_some_and(TxnPostWriteActions::is_completion) {
+            self.on_written(id, Ok(()), now)
+        } else {
+            TxnCoordinatorResult::default()
+        }
     }
 
     fn on_late(&mut self, id: CoordinatorWriteId, error: ErrorCode, _now: Timestamp) -> TxnCoordinatorResult {

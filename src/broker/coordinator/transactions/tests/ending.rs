@@ -47,6 +47,34 @@ fn settle_replies_after_the_last_marker() {
 }
 
 #[test]
+fn a_transaction_completes_without_a_sync_after_its_markers() {
+    let mut world = World::at(2);
+    let producer = world.begin("a", &[0], 2);
+    world.end("a", producer, true, 2).unwrap();
+
+    assert_eq!(world.deferred_writes.len(), 1);
+    assert!(world.settles("a"));
+    assert_eq!(world.join("a", epoch(producer, 1), &[0], 2), ErrorCode::NONE);
+}
+
+#[test]
+fn a_lost_completion_repeats_its_markers_only_before_the_next_transaction() {
+    // Old clients keep their epoch, so a repeated marker would end their next transaction.
+    let mut world = World::at(2);
+    let producer = world.begin("a", &[0], 0);
+    world.end("a", producer, true, 0).unwrap();
+
+    world.lose_power();
+    assert_eq!(world.state("a"), TransactionState::CompleteCommit);
+    assert_eq!(world.written.len(), 2);
+
+    assert_eq!(world.join("a", producer, &[0], 0), ErrorCode::NONE);
+    world.lose_power();
+    assert_eq!(world.state("a"), TransactionState::Ongoing);
+    assert_eq!(world.written.len(), 2);
+}
+
+#[test]
 fn end_txn_keeps_the_epoch_for_old_clients() {
     let mut world = World::at(2);
     let producer = world.begin("a", &[0], 0);

@@ -22,6 +22,8 @@ fn config() -> TransactionConfig {
 struct World {
     shard: TxnCoordinatorShard,
     log: Vec<EncodedRecord>,
+    /// The writes at the end of the log that wait for the sync of a later one. Each has one record.
+    deferred_writes: Vec<CoordinatorWriteId>,
     now: Timestamp,
     next_token: u64,
     next_id: ProducerId,
@@ -46,6 +48,7 @@ impl World {
         World {
             shard,
             log: Vec::new(),
+            deferred_writes: Vec::new(),
             now: 1_000,
             next_token: 0,
             next_id: 100,
@@ -69,12 +72,7 @@ impl World {
         }
         for write in step.writes {
             assert!(!write.records.is_empty() && write.transactional.is_none());
-            let result = self.write_error.take().map_or(Ok(()), Err);
-            if result.is_ok() {
-                self.log.extend(write.records.iter().map(|record| record.encode().unwrap()));
-            }
-            let step = self.shard.on_written(write.id, result, self.now);
-            self.take(step);
+            self.append(&write);
         }
         for call in step.calls {
             let answer = match call {
@@ -98,6 +96,25 @@ impl World {
             let step = self.shard.on_answer(answer, self.now);
             self.take(step);
         }
+    }
+
+    /// Appends a write. Unless it is deferrable, it is then synced together with the deferred writes.
+    fn append(&mut self, write: &machine::CoordinatorWrite<TransactionRecord>) {
+        if let Some(code) = self.write_error.take() {
+            let step = self.shard.on_written(write.id, Err(code), self.now);
+            return self.take(step);
+        }
+
+        self.log.extend(write.records.iter().map(|record| record.encode().unwrap()));
+        self.deferred_writes.push(write.id);
+        let mut step = self.shard.on_appended(write.id, self.now);
+        if !write.is_deferrable {
+            assert_eq!(step, TxnCoordinatorResult::default(), "a write took effect before its sync");
+            for id in std::mem::take(&mut self.deferred_writes) {
+                step.extend(self.shard.on_written(id, Ok(()), self.now));
+            }
+        }
+        self.take(step);
     }
 
     /// Writes the delayed markers, and ends any backoffs.
@@ -196,11 +213,18 @@ impl World {
     fn restart(&mut self) {
         self.markers.clear();
         self.resting.clear();
+        self.deferred_writes.clear();
         let level = self.shard.transaction_version;
         self.shard = self.restarted();
         self.shard.transaction_version = level;
         let step = self.shard.on_loaded(COORDINATOR_EPOCH + 1, self.now);
         self.take(step);
+    }
+
+    /// Simulates a restart that also loses the deferred writes.
+    fn lose_power(&mut self) {
+        self.log.truncate(self.log.len() - self.deferred_writes.len());
+        self.restart();
     }
 }
 

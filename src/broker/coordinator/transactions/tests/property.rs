@@ -15,6 +15,7 @@ enum Event {
     Wait { ms: i64 },
     FailNextWrite,
     Restart,
+    PowerLoss,
 }
 
 fn event() -> impl Strategy<Value = Event> {
@@ -30,6 +31,7 @@ fn event() -> impl Strategy<Value = Event> {
         1 => moments.prop_map(|ms| Event::Wait { ms }),
         1 => Just(Event::FailNextWrite),
         1 => Just(Event::Restart),
+        1 => Just(Event::PowerLoss),
     ]
 }
 
@@ -69,6 +71,7 @@ fn apply_event(world: &mut World, clients: &mut [Option<Client>; 2], version: i1
         Event::Wait { ms } => world.wait(ms),
         Event::FailNextWrite => world.write_error = Some(ErrorCode::NOT_ENOUGH_REPLICAS),
         Event::Restart => world.restart(),
+        Event::PowerLoss => world.lose_power(),
     }
 }
 
