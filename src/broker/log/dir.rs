@@ -497,6 +497,14 @@ impl LogDir {
         Ok(LogPendingDeletion { dir, file_cache: self.file_cache.clone(), segments })
     }
 
+    /// Makes the earlier calls of [`LogDir::delete_log`] durable.
+    ///
+    /// # Errors
+    /// File system errors. After a power loss, a reader without a broker may then find the deleted logs.
+    pub fn sync_deletions(&self) -> Result<(), StorageError> {
+        self.fs().sync_dir(&self.root).map_err(StorageError::io("syncing", &self.root))
+    }
+
     /// Closes an open log and moves its directory to `to` without deleting it.
     ///
     /// # Errors

@@ -268,6 +268,11 @@ impl ReplicaManager {
             }
         }
 
+        // Readers without a broker know only from the directory names that the partitions are deleted.
+        if !removed.is_empty() {
+            result = result.and(self.dir.sync_deletions());
+        }
+
         self.empty_trash_if_full();
         result.and(self.forget_logs(&removed))
     }

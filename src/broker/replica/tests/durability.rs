@@ -129,6 +129,20 @@ fn a_killed_broker_stores_its_cached_records_before_it_serves_them() {
 }
 
 #[test]
+fn a_removed_partition_does_not_return_after_a_power_loss() {
+    let fs = MemoryFs::new();
+    let (manager, partition) = start_alone(&fs, ManualClock::new(NOW), durable());
+    append(&partition, "EWR");
+    store_all(&manager);
+
+    manager.remove(vec![sole_replica(0, durable())]).unwrap();
+
+    let image = fs.crash(fs.operations(), &mut |_| 0);
+    let mut dir = LogDir::open(FileCache::new(Arc::new(image), 64), Path::new("/data"), "test").unwrap();
+    assert_eq!(dir.partitions().unwrap(), []);
+}
+
+#[test]
 fn with_write_caching_only_every_flush_messages_record_waits() {
     let config = LogConfig { flush_messages: 3, ..LogConfig::default() };
     let (manager, partition) = start_alone(&MemoryFs::new(), ManualClock::new(NOW), config);
