@@ -118,6 +118,10 @@ def small_writes(site: Site) -> Figures:
             "Send latency on an idle broker (ms)": 1000 * median(lambda: producer.send("of-1", b"x").result(), 20),
             "Offset commit latency on an idle broker (ms)": 1000 * median(commit, 20),
             "Transaction duration on an idle broker (s)": median(transact, 5),
+        }
+        # The last transaction's completion is uploaded after it returns, which must not count as an idle broker's cost.
+        commit()
+        figures |= {
             "Monthly cost when idle ($)": site.monthly(partial(time.sleep, 20), 1),
             "Monthly cost with an offset commit every 5 s ($)": site.monthly(commit_and_pause, 20),
         }
