@@ -134,7 +134,8 @@ def test_readme_states_the_slowest_read_into_a_table() -> None:
         return float(seconds)
 
     [claimed] = re.findall(r"reads a topic \[(\S+) to", readme_prose())
-    assert int(claimed) == int(elapsed("confluent-kafka") / elapsed("`to_polars()`"))
+    slowest = max(elapsed("`to_polars()`"), elapsed("`to_pyarrow()`"))
+    assert float(claimed) == pytest.approx(elapsed("confluent-kafka") / slowest, rel=0.03)
 
 
 def test_readme_names_the_workload_with_the_lowest_cpu_efficiency() -> None:
