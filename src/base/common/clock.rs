@@ -211,6 +211,13 @@ impl ManualClock {
     pub fn sleepers(&self) -> usize {
         self.state.lock().sleepers.values().filter(|sleeper| !sleeper.is_closed()).count()
     }
+
+    /// Returns the time until the earliest pending timer is due.
+    pub fn time_to_next_timer(&self) -> Option<Duration> {
+        let state = self.state.lock();
+        let (key, _) = state.sleepers.iter().find(|(_, sleeper)| !sleeper.is_closed())?;
+        Some(key.deadline - state.elapsed)
+    }
 }
 
 impl Clock for ManualClock {

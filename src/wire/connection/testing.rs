@@ -194,7 +194,8 @@ pub fn values(scope: ConfigScope, pairs: &[(&str, &str)]) -> ConfigValues {
     ConfigValues::client(scope, pairs.copied()).unwrap().0
 }
 
-/// Runs `work` to completion, advancing the clock whenever all tasks are idle.
+/// Runs `work` to completion, advancing the clock whenever all tasks are idle. Each timer fires exactly at its
+/// deadline, so tests can assert on elapsed time.
 pub async fn while_time_passes<T>(clock: &ManualClock, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     let start = clock.monotonic();
@@ -208,8 +209,9 @@ pub async fn while_time_passes<T>(clock: &ManualClock, work: impl Future<Output 
             }
         }
         let waited = clock.monotonic() - start;
-        // Advance by 5% of the elapsed time, which is precise enough and keeps long waits fast.
-        clock.advance((waited / 20).max(Duration::from_millis(1)));
+        // Steps grow with the elapsed time, which keeps long waits fast.
+        let step = (waited / 20).max(Duration::from_millis(1));
+        clock.advance(clock.time_to_next_timer().map_or(step, |remaining| remaining.min(step)));
         assert!(waited < Duration::from_secs(600), "nothing came of it in ten minutes");
     }
 }
@@ -256,5 +258,20 @@ pub fn metadata(request: &MetadataRequest, partitions: i32) -> MetadataResponse 
         controller_id: 1,
         topics: topics.collect(),
         ..MetadataResponse::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn timers_fire_exactly_at_their_deadlines() {
+        let clock = ManualClock::new(0);
+        for duration in [Duration::from_micros(300), Duration::from_millis(480), Duration::from_secs(30)] {
+            let start = clock.monotonic();
+            while_time_passes(&clock, clock.sleep(duration)).await;
+            assert_eq!(clock.monotonic() - start, duration);
+        }
     }
 }
