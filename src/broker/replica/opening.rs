@@ -173,7 +173,7 @@ impl ReplicaManager {
 
         if let Some(offset) = report.truncated_at {
             let bytes = report.dropped_bytes;
-            tracing::warn!(partition = %spec.id, offset, bytes, "truncated a damaged log");
+            tracing::warn!(partition = %spec.id, offset, bytes, "truncated a torn or damaged log tail");
         }
         for note in &report.notes {
             tracing::warn!(partition = %spec.id, "{note}");
