@@ -459,9 +459,15 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Handles OffsetFetch for one group. An unknown group has no committed offsets.
-    pub fn fetch_offsets(&self, group_id: &str, topics: &OffsetFetchSelection) -> Vec<FetchedTopicOffsets> {
-        self.offsets.fetch(group_id, topics)
+    /// Handles OffsetFetch for one group. An unknown group has no committed offsets, and neither has a topic that was
+    /// deleted from `image`.
+    pub fn fetch_offsets(
+        &self,
+        group_id: &str,
+        topics: &OffsetFetchSelection,
+        image: &MetadataImage,
+    ) -> Vec<FetchedTopicOffsets> {
+        self.offsets.fetch(group_id, topics, image)
     }
 
     /// Handles OffsetDelete. The reply is deferred until the deletion is written.

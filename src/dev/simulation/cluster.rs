@@ -471,8 +471,8 @@ impl Cluster {
     /// Returns the offset that a group has committed, or `None` while a transaction may change it.
     pub(super) fn stable_offset(&self, group: &str, topic: &str, partition: i32) -> Option<i64> {
         let read = |groups: &GroupCoordinatorShard| {
-            let topics = OffsetFetchSelection::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![partition])]);
-            let fetched = groups.fetch_offsets(group, &topics);
+            let topics = OffsetFetchSelection::Named(vec![(topic.to_owned(), vec![partition])]);
+            let fetched = groups.fetch_offsets(group, &topics, &self.image);
             let offset = fetched.first().and_then(|(_, found)| found[0].1.as_ref()).map_or(-1, |found| found.offset);
             (!groups.is_unstable(group, topic, partition)).then_some(offset)
         };

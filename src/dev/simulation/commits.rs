@@ -23,6 +23,7 @@ use strandline_coordinator::{
     GroupCoordinatorWrite, PendingRequestId, Reply,
 };
 use strandline_log::AppendError;
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 use strandline_replica::{Partition, PartitionAppendError, PendingProduceAck};
 
@@ -205,7 +206,8 @@ impl World {
         let Some((offset, _)) = self.committer.committed else { return };
         for node in NODES.into_iter().filter(|node| self.truly_leads(*node)).collect::<Vec<_>>() {
             let Some(coordinator) = self.coordinate(node) else { continue };
-            let fetched = coordinator.groups.fetch_offsets(GROUP, &OffsetFetchSelection::All);
+            let fetched =
+                coordinator.groups.fetch_offsets(GROUP, &OffsetFetchSelection::All, &MetadataImage::default());
             let found =
                 fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|committed| committed.offset);
             assert!(found >= Some(offset), "{offset} was committed, and {node}, where it is {found:?}, lacks it");

@@ -1,4 +1,4 @@
-"""Deleting a topic while a broker is down, or during a snapshot or drain."""
+"""Deleting a topic while a broker is down or paused, or during a snapshot or drain."""
 
 import os
 import subprocess
@@ -56,3 +56,29 @@ def test_drain_treats_recreated_topic_as_a_new_topic() -> None:
             cluster.create_topic("scratch", num_partitions=6, replication_factor=1)
             stderr = drain.communicate()[1]
         assert drain.returncode == 0, stderr
+
+
+def test_recreated_topic_has_no_offsets_while_their_removal_awaits_replication() -> None:
+    with sl.Cluster(brokers=3) as cluster:
+        cluster.create_topic("orders")
+        with cluster.producer() as producer:
+            producer.send("orders", "old", partition=0).result()
+        with cluster.consumer("orders", group_id="billing", stop_at_end=True) as consumer:
+            assert len(list(consumer)) == 1
+
+        for broker in cluster.brokers:
+            broker.record_requests()
+        admin = cluster.admin()
+        assert admin.committed_offsets("billing")["orders", 0].offset == 1
+
+        # The coordinator received that request. It cannot replicate a write while a follower is paused.
+        controller_id = admin.describe_cluster().controller
+        for broker in cluster.brokers:
+            is_coordinator = any(request.api == "OffsetFetch" for request in broker.requests())
+            if not is_coordinator and broker.id != controller_id:
+                broker.pause()
+                break
+
+        cluster.topic("orders").delete()
+        cluster.create_topic("orders", replication_factor=1)
+        assert admin.committed_offsets("billing") == {}

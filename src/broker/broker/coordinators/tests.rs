@@ -96,7 +96,7 @@ fn join() -> ClassicJoinRequest {
 
 /// Returns the offset that the group has committed.
 fn committed(groups: &GroupCoordinatorShard) -> Option<Offset> {
-    let fetched = groups.fetch_offsets("pilots", &OffsetFetchSelection::All);
+    let fetched = groups.fetch_offsets("pilots", &OffsetFetchSelection::All, &MetadataImage::default());
     fetched.first().and_then(|(_, partitions)| partitions[0].1.as_ref()).map(|committed| committed.offset)
 }
 

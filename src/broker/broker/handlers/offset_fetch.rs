@@ -6,6 +6,7 @@
 //!
 //! Rules
 //!   nothing committed   offset -1 and no error, even for an unknown group
+//!   a recreated topic   has no offsets, even before the old topic's offsets are removed
 //!   require stable      UNSTABLE_OFFSET_COMMIT for a partition whose offset is part of an open transaction
 //!   an unknown id       UNKNOWN_TOPIC_ID for its partitions
 //!   a member's epoch    must be current in a consumer group, otherwise UNKNOWN_MEMBER_ID or STALE_MEMBER_EPOCH
@@ -60,13 +61,14 @@ async fn one_group(
     let selection = if is_for_all {
         OffsetFetchSelection::All
     } else {
-        let topics = allowed.into_iter().map(|topic| (topic.name.to_string(), Uuid::ZERO, topic.partition_indexes));
+        let topics = allowed.into_iter().map(|topic| (topic.name.to_string(), topic.partition_indexes));
         OffsetFetchSelection::Named(topics.collect())
     };
 
     let group_id = &request.group_id;
     let require_stable = request.require_stable;
-    let fetched = match groups.read(group_id, |shard| fetch(shard, group_id, &selection, require_stable)).await {
+    let fetched = match groups.read(group_id, |shard| fetch(groups, shard, group_id, &selection, require_stable)).await
+    {
         Ok(fetched) => fetched,
         Err(error_code) => return OffsetFetchResponse { error_code, ..Default::default() },
     };
@@ -118,18 +120,16 @@ async fn fetch_group(
             let mut named = Vec::with_capacity(topics.len());
             for topic in topics {
                 let found = if by_id {
-                    groups
-                        .metadata
-                        .read(|image| image.topic_by_id(topic.topic_id).map(|found| (found.name.clone(), found.id)))
+                    groups.metadata.read(|image| image.topic_by_id(topic.topic_id).map(|found| found.name.clone()))
                 } else {
-                    Some((topic.name.to_string(), Uuid::ZERO))
+                    Some(topic.name.to_string())
                 };
                 match found {
                     None => refused.push((topic, ErrorCode::UNKNOWN_TOPIC_ID)),
-                    Some((name, _)) if !may_describe(&name) => {
+                    Some(name) if !may_describe(&name) => {
                         refused.push((topic, ErrorCode::TOPIC_AUTHORIZATION_FAILED));
                     }
-                    Some((name, id)) => named.push((name, id, topic.partition_indexes)),
+                    Some(name) => named.push((name, topic.partition_indexes)),
                 }
             }
             OffsetFetchSelection::Named(named)
@@ -139,7 +139,7 @@ async fn fetch_group(
     let member = group.member_id.as_deref().map(|id| (id, group.member_epoch));
     let fetch = |shard: &GroupCoordinatorShard| {
         shard.check_fetch(&group.group_id, member)?;
-        Ok(fetch(shard, &group.group_id, &topics, require_stable))
+        Ok(fetch(groups, shard, &group.group_id, &topics, require_stable))
     };
     let fetched = groups.read(&group.group_id, fetch).await.flatten();
 
@@ -201,6 +201,7 @@ type StableCommittedOffset = Result<Option<CommittedOffset>, ErrorCode>;
 type StableTopicOffsets = (String, Vec<(i32, StableCommittedOffset)>);
 
 fn fetch(
+    groups: &GroupCoordinator,
     shard: &GroupCoordinatorShard,
     group_id: &str,
     topics: &OffsetFetchSelection,
@@ -214,7 +215,9 @@ fn fetch(
         let partitions = partitions.collect();
         (name, partitions)
     };
-    shard.fetch_offsets(group_id, topics).into_iter().map(stable).collect()
+
+    let fetched = groups.metadata.read(|image| shard.fetch_offsets(group_id, topics, image));
+    fetched.into_iter().map(stable).collect()
 }
 
 /// The fields of a partition that all response versions share.

@@ -21,6 +21,7 @@
 use std::collections::BTreeMap;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
+use strandline_metadata::MetadataImage;
 use strandline_protocol::ErrorCode;
 
 use super::kind::{GroupOperations, OffsetExpirationCondition};
@@ -131,8 +132,8 @@ pub struct DeleteOffsetsReply {
 pub enum OffsetFetchSelection {
     /// All committed offsets of the group.
     All,
-    /// The given partitions, as tuples of topic name, topic ID (zero if unknown) and partition indexes.
-    Named(Vec<(String, Uuid, Vec<i32>)>),
+    /// The given partitions, as pairs of topic name and partition indexes.
+    Named(Vec<(String, Vec<i32>)>),
 }
 
 /// A topic's name and committed offsets by partition. An offset is `None` if nothing was committed.
@@ -262,31 +263,39 @@ impl OffsetStore {
     }
 
     /// Returns one group's offsets for an OffsetFetch response.
-    pub(crate) fn fetch(&self, group_id: &str, topics: &OffsetFetchSelection) -> Vec<FetchedTopicOffsets> {
+    pub(crate) fn fetch(
+        &self,
+        group_id: &str,
+        topics: &OffsetFetchSelection,
+        image: &MetadataImage,
+    ) -> Vec<FetchedTopicOffsets> {
+        // A deleted topic's offsets stay in the store until their tombstones are replicated. By then, a consumer may be
+        // reading a new topic of the same name, and would skip its first records.
+        let is_current =
+            |offset: &CommittedOffset| offset.topic_id.is_zero() || image.topic_by_id(offset.topic_id).is_some();
+
+        let mut fetched = Vec::new();
         match topics {
-            OffsetFetchSelection::Named(topics) => topics
-                .iter()
-                .map(|(name, topic_id, partitions)| {
-                    let matches_topic_id = |offset: &&CommittedOffset| {
-                        // A recreated topic has a new ID, and the offsets of the old topic do not apply to it.
-                        topic_id.is_zero() || offset.topic_id.is_zero() || offset.topic_id == *topic_id
-                    };
-                    let fetched = |partition: &i32| {
-                        (*partition, self.read(group_id, name, *partition).filter(matches_topic_id).cloned())
-                    };
-                    (name.clone(), partitions.iter().map(fetched).collect())
-                })
-                .collect(),
+            OffsetFetchSelection::Named(topics) => {
+                for (name, partitions) in topics {
+                    let offsets = partitions.iter().map(|&partition| {
+                        (partition, self.read(group_id, name, partition).filter(|offset| is_current(offset)).cloned())
+                    });
+                    fetched.push((name.clone(), offsets.collect()));
+                }
+            }
             OffsetFetchSelection::All => {
-                let all = self.read_all(group_id).into_iter();
-                all.map(|(name, partitions)| {
-                    let partitions =
-                        partitions.into_iter().map(|(partition, offset)| (partition, Some(offset.clone())));
-                    (name.to_owned(), partitions.collect())
-                })
-                .collect()
+                for (name, mut partitions) in self.read_all(group_id) {
+                    partitions.retain(|_, offset| is_current(offset));
+                    if !partitions.is_empty() {
+                        let offsets =
+                            partitions.into_iter().map(|(partition, offset)| (partition, Some(offset.clone())));
+                        fetched.push((name.to_owned(), offsets.collect()));
+                    }
+                }
             }
         }
+        fetched
     }
 
     /// Returns the records that delete all offsets of a group.

@@ -322,8 +322,8 @@ impl World {
     }
 
     fn committed(&self, group: &str, topic: &str) -> Option<CommittedOffset> {
-        let topics = OffsetFetchSelection::Named(vec![(topic.to_owned(), Uuid::ZERO, vec![0])]);
-        self.shard.fetch_offsets(group, &topics)[0].1[0].1.clone()
+        let topics = OffsetFetchSelection::Named(vec![(topic.to_owned(), vec![0])]);
+        self.shard.fetch_offsets(group, &topics, &self.image)[0].1[0].1.clone()
     }
 
     fn offset(&self, group: &str, topic: &str) -> Option<i64> {

@@ -70,7 +70,7 @@ fn oversized_metadata_fails_only_its_own_partition() {
     world.take(step);
     let Reply::Commit(reply) = &world.replies[&token] else { panic!("another reply") };
     assert_eq!(reply.topics[0].1, [(0, ErrorCode::OFFSET_METADATA_TOO_LARGE), (1, ErrorCode::NONE)]);
-    let all = world.shard.fetch_offsets("g", &OffsetFetchSelection::All);
+    let all = world.shard.fetch_offsets("g", &OffsetFetchSelection::All, &world.image);
     let committed = all[0].1[0].1.clone().unwrap();
     assert_eq!((all.len(), all[0].1.len(), committed.metadata, committed.leader_epoch), (1, 1, fits, 3));
 }
@@ -78,18 +78,28 @@ fn oversized_metadata_fails_only_its_own_partition() {
 #[test]
 fn a_recreated_topic_does_not_inherit_committed_offsets() {
     let mut world = World::new();
+    world.image = image_of(&[("t", Uuid([1; 16]))]);
     let mut request = world.commit_of("g", "", -1, "t", 5);
     request.topics[0].topic_id = Uuid([1; 16]);
     world.send_commit(request);
-    let fetch = |id| {
-        let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), id, vec![0])]);
-        world.shard.fetch_offsets("g", &topics)[0].1[0].1.is_some()
+    assert_eq!(world.offset("g", "t"), Some(5));
+
+    let fetch_all = |shard: &GroupCoordinatorShard, image: &MetadataImage| {
+        shard.fetch_offsets("g", &OffsetFetchSelection::All, image)
     };
-    assert!(fetch(Uuid::ZERO) && fetch(Uuid([1; 16])) && !fetch(Uuid([2; 16])));
-    assert_eq!(
-        world.restarted().fetch_offsets("g", &OffsetFetchSelection::All),
-        world.shard.fetch_offsets("g", &OffsetFetchSelection::All)
-    );
+    assert_eq!(fetch_all(&world.restarted(), &world.image), fetch_all(&world.shard, &world.image));
+
+    // Requests see the new image before the coordinator is notified.
+    world.image = image_of(&[("t", Uuid([2; 16]))]);
+    assert_eq!(world.offset("g", "t"), None);
+    assert_eq!(fetch_all(&world.shard, &world.image), []);
+
+    // The tombstone is written, but not yet replicated.
+    world.lag();
+    let step = world.shard.on_metadata(&world.image, &["t"], world.now);
+    world.take(step);
+    assert_eq!(world.offset("g", "t"), None);
+    assert_eq!(fetch_all(&world.shard, &world.image), []);
 }
 
 #[test]
@@ -157,8 +167,8 @@ fn commit_retention_time_overrides_broker_retention() {
     let request = CommitOffsetsRequest { retention_time_ms: 1_000, ..world.commit_of("g", "", -1, "t", 5) };
     assert_eq!(world.send_commit(request), ErrorCode::NONE);
     assert_eq!(
-        world.restarted().fetch_offsets("g", &OffsetFetchSelection::All),
-        world.shard.fetch_offsets("g", &OffsetFetchSelection::All)
+        world.restarted().fetch_offsets("g", &OffsetFetchSelection::All, &world.image),
+        world.shard.fetch_offsets("g", &OffsetFetchSelection::All, &world.image)
     );
     world.wait(CHECK + 1_000);
     assert_eq!(world.offset("g", "t"), None);
@@ -250,7 +260,7 @@ fn replayed_transactional_offsets_apply_only_on_commit() {
     let mut shard = GroupCoordinatorShard::new(config());
     let [one, other] = [1, 2].map(|id| ProducerIdAndEpoch { id, epoch: 0 });
     let offset = |shard: &GroupCoordinatorShard| {
-        let fetched = shard.fetch_offsets("g", &OffsetFetchSelection::All);
+        let fetched = shard.fetch_offsets("g", &OffsetFetchSelection::All, &world.image);
         fetched.first().and_then(|(_, partitions)| partitions[0].1.clone()).map(|committed| committed.offset)
     };
     shard.replay(first.key, first.value, Some(one)).unwrap();

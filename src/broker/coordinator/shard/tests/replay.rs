@@ -141,7 +141,12 @@ fn records_written_by_kafka_round_trip_byte_for_byte() {
     let member = active.members().values().next().unwrap();
     assert_eq!((member.group_instance_id.as_deref(), member.session_timeout_ms), (Some("one"), 45_000));
     assert!(active.is_subscribed_to("t") && !active.is_subscribed_to("u"));
-    let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), Uuid::ZERO, vec![0])]);
-    let offset = |group: &str| shard.fetch_offsets(group, &topics)[0].1[0].1.clone().map(|committed| committed.offset);
+    let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), vec![0])]);
+    let offset = |group: &str| {
+        shard.fetch_offsets(group, &topics, &MetadataImage::default())[0].1[0]
+            .1
+            .clone()
+            .map(|committed| committed.offset)
+    };
     assert_eq!((offset("h"), offset("g")), (Some(5), Some(10)));
 }

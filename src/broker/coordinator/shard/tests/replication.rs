@@ -48,7 +48,7 @@ fn offset_becomes_visible_only_once_replicated() {
     let mut world = lagging();
     let tokens = [(6, "t"), (7, "t"), (8, "u")].map(|(offset, topic)| world.begin_commit("g", topic, offset));
     let all = |world: &World| -> Vec<(String, i64)> {
-        let all = world.shard.fetch_offsets("g", &OffsetFetchSelection::All).into_iter();
+        let all = world.shard.fetch_offsets("g", &OffsetFetchSelection::All, &world.image).into_iter();
         all.map(|(topic, partitions)| (topic, partitions[0].1.as_ref().unwrap().offset)).collect()
     };
     assert_eq!((world.offset("g", "t"), world.offset("g", "u"), all(&world)), (Some(5), None, vec![("t".into(), 5)]));
