@@ -88,9 +88,8 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     fn on_loaded(&mut self, epoch: LeaderEpoch, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Applies the cluster metadata. Called after loading, and whenever features or group configs change or topics are
-    /// deleted. `deleted` names the topics that were just deleted, because `image` may already contain a new topic with
-    /// the same name.
-    fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> CoordinatorResultOf<Self>;
+    /// deleted.
+    fn on_metadata(&mut self, image: &MetadataImage, now: Timestamp) -> CoordinatorResultOf<Self>;
 
     /// Handles a write that has been appended, but has not yet reached all in-sync replicas.
     fn on_appended(&mut self, _id: CoordinatorWriteId, _now: Timestamp) -> CoordinatorResultOf<Self> {

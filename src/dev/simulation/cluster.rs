@@ -177,7 +177,7 @@ pub(super) fn coordinator<C: Coordinator>(
     let epoch = partition.leader_epoch();
     load(&partition, epoch, &mut machine).unwrap();
     let (shard, inbox) = CoordinatorShard::new(machine, partition, clock.clone());
-    shard.step(clock.now(), |machine, now| machine.on_metadata(image, &[], now));
+    shard.step(clock.now(), |machine, now| machine.on_metadata(image, now));
     shard.step(clock.now(), |machine, now| machine.on_loaded(epoch, now));
     (shard, inbox)
 }

@@ -346,7 +346,7 @@ impl<'a> ClusterSnapshotRecovery<'a> {
         answer: CoordinatorRpcHandler<C>,
     ) -> Result<(), SnapshotRecoveryError> {
         let now = self.now;
-        let mut results = vec![machine.on_metadata(self.image, &[], now), machine.on_loaded(epoch, now)];
+        let mut results = vec![machine.on_metadata(self.image, now), machine.on_loaded(epoch, now)];
 
         for _ in 0..MAX_ROUNDS {
             while let Some(result) = results.pop() {

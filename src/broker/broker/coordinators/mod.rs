@@ -103,21 +103,21 @@ impl Coordinators {
 
     /// Handles a change of the cluster's features.
     pub(super) fn features_changed(&self) {
-        self.transactions.runtime.metadata_changed(&[]);
+        self.transactions.runtime.metadata_changed();
         self.group_configs_changed();
     }
 
     /// Handles a change of group configs, or of the broker configs that groups inherit.
     pub(super) fn group_configs_changed(&self) {
         self.share.configs_changed();
-        self.groups.runtime.metadata_changed(&[]);
+        self.groups.runtime.metadata_changed();
     }
 
     /// Handles the deletion of topics.
     pub(super) fn topics_deleted(&self, topics: &[&str]) {
         topics.iter().for_each(|topic| self.leaders_changed(topic, &[]));
-        self.groups.runtime.metadata_changed(topics);
-        self.share.runtime.metadata_changed(topics);
+        self.groups.runtime.metadata_changed();
+        self.share.runtime.metadata_changed();
     }
 }
 

@@ -186,20 +186,20 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         });
     }
 
-    /// Notifies all coordinators that the metadata has changed. `deleted` contains the names of deleted topics.
-    pub(super) fn metadata_changed(&self, deleted: &[&str]) {
+    /// Notifies all coordinators that the metadata has changed.
+    pub(super) fn metadata_changed(&self) {
         let shards: Vec<_> = self.slots.lock().values().filter_map(|slot| slot.shard.get().cloned()).collect();
         for shard in shards {
-            self.apply_metadata(&shard, deleted);
+            self.apply_metadata(&shard);
         }
     }
 
     /// Passes the current configs and metadata image to the coordinator. Its writes happen only after the image lock is
     /// released, because an append may read the image too.
-    fn apply_metadata(&self, shard: &CoordinatorShard<C>, deleted: &[&str]) {
+    fn apply_metadata(&self, shard: &CoordinatorShard<C>) {
         shard.step(self.partitions.node.clock.now(), |machine, now| {
             machine.on_configs(&self.partitions.node.values());
-            self.partitions.metadata.read(|image| machine.on_metadata(image, deleted, now))
+            self.partitions.metadata.read(|image| machine.on_metadata(image, now))
         });
     }
 
@@ -275,7 +275,7 @@ impl<C: CoordinatorRpcDispatcher> CoordinatorRuntime<C> {
         let shard = slot.shard.get_or_init(|| shard);
 
         shard.step(now, |machine, now| machine.on_loaded(slot.leader_term.epoch, now));
-        self.apply_metadata(shard, &[]);
+        self.apply_metadata(shard);
         Ok(())
     }
 

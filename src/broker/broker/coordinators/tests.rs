@@ -225,7 +225,7 @@ impl Coordinator for CallingCoordinator {
         CoordinatorResultOf::<CallingCoordinator>::default()
     }
 
-    fn on_metadata(&mut self, _: &MetadataImage, _: &[&str], _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
+    fn on_metadata(&mut self, _: &MetadataImage, _: Timestamp) -> CoordinatorResultOf<CallingCoordinator> {
         CoordinatorResultOf::<CallingCoordinator>::default()
     }
 

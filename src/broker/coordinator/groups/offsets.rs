@@ -47,6 +47,19 @@ pub struct CommittedOffset {
     pub topic_id: Uuid,
 }
 
+impl CommittedOffset {
+    /// Returns whether the offset's topic exists. An offset that was stored without a topic ID adopts the ID of the
+    /// topic with its name, so that it never applies to a later topic of that name.
+    pub(super) fn resolve_topic(&mut self, topic: &str, image: &MetadataImage) -> bool {
+        if self.topic_id.is_zero()
+            && let Some(found) = image.topic(topic)
+        {
+            self.topic_id = found.id;
+        }
+        image.topic_by_id(self.topic_id).is_some()
+    }
+}
+
 /// An OffsetCommit request.
 #[derive(Debug, Clone)]
 pub struct CommitOffsetsRequest {
@@ -303,14 +316,19 @@ impl OffsetStore {
         self.of_group(group_id).map(|entry| GroupRecord::offset(group_id, entry.topic, entry.partition, None)).collect()
     }
 
-    /// Returns tombstones for every group's offsets of deleted topics. `is_deleted` receives a topic's name and ID.
-    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> Vec<GroupRecord> {
-        let ids = self.groups.keys();
-        ids.flat_map(|group_id| {
-            let gone = self.of_group(group_id).filter(|entry| is_deleted(entry.topic, entry.committed.topic_id));
-            gone.map(move |entry| GroupRecord::offset(group_id, entry.topic, entry.partition, None))
-        })
-        .collect()
+    /// Returns tombstones for every group's offsets of topics that `image` does not contain.
+    pub(crate) fn delete_topics(&mut self, image: &MetadataImage) -> Vec<GroupRecord> {
+        let mut tombstones = Vec::new();
+        for (group_id, topics) in &mut self.groups {
+            for (topic, partitions) in topics {
+                for (partition, committed) in partitions {
+                    if !committed.resolve_topic(topic, image) {
+                        tombstones.push(GroupRecord::offset(group_id, topic, *partition, None));
+                    }
+                }
+            }
+        }
+        tombstones
     }
 
     /// Returns the response to OffsetDelete, and the records that delete the offsets.

@@ -10,7 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use strandline_common::ids::{ProducerId, Uuid};
+use strandline_common::ids::ProducerId;
+use strandline_metadata::MetadataImage;
 
 use super::offsets::CommittedOffset;
 use crate::records::GroupRecord;
@@ -75,13 +76,15 @@ impl PendingTxnOffsets {
         offsets.into_iter().filter_map(record).collect()
     }
 
-    /// Returns tombstones for the pending offsets of deleted topics. `is_deleted` receives a topic's name and ID.
-    pub(crate) fn delete_topics(&self, is_deleted: impl Fn(&str, Uuid) -> bool) -> impl Iterator<Item = GroupRecord> {
-        let all = self.producers.values().flatten();
-        let gone = all.filter(move |((_, topic, _), offset)| {
-            offset.as_ref().is_some_and(|offset| is_deleted(topic, offset.topic_id))
-        });
-        gone.map(|((group_id, topic, partition), _)| GroupRecord::offset(group_id, topic, *partition, None))
+    /// Returns tombstones for the pending offsets of topics that `image` does not contain.
+    pub(crate) fn delete_topics(&mut self, image: &MetadataImage) -> Vec<GroupRecord> {
+        let mut tombstones = Vec::new();
+        for ((group_id, topic, partition), offset) in self.producers.values_mut().flatten() {
+            if offset.as_mut().is_some_and(|offset| !offset.resolve_topic(topic, image)) {
+                tombstones.push(GroupRecord::offset(group_id, topic, *partition, None));
+            }
+        }
+        tombstones
     }
 
     /// Returns whether an open transaction has committed an offset for this group and partition.

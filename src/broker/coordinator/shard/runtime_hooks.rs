@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use strandline_common::ids::{LeaderEpoch, Timestamp, Uuid};
+use strandline_common::ids::{LeaderEpoch, Timestamp};
 use strandline_config::ConfigValues;
 use strandline_metadata::image::ResourceConfigMap;
 use strandline_metadata::{MetadataImage, ResourceType, plan};
@@ -98,7 +98,7 @@ impl Coordinator for GroupCoordinatorShard {
         step
     }
 
-    fn on_metadata(&mut self, image: &MetadataImage, deleted: &[&str], now: Timestamp) -> GroupCoordinatorResult {
+    fn on_metadata(&mut self, image: &MetadataImage, now: Timestamp) -> GroupCoordinatorResult {
         // The release that added share groups also switched to Kafka's member state numbering.
         let is_upgraded = plan::supported_by_all(image, plan::SHARE_FEATURE, 1);
         self.state_codes = if is_upgraded { MemberStateEncoding::Kafka } else { MemberStateEncoding::FromOne };
@@ -106,16 +106,8 @@ impl Coordinator for GroupCoordinatorShard {
         self.consumer_configs = group_overrides(image, |overrides| self.config.consumer.with_overrides(overrides));
 
         let mut step = GroupCoordinatorResult::default();
-        let is_deleted = |name: &str, topic_id: Uuid| {
-            if topic_id.is_zero() {
-                // Older records have no topic ID, so match by name.
-                deleted.contains(&name) || image.topic(name).is_none()
-            } else {
-                image.topic_by_id(topic_id).is_none()
-            }
-        };
-        let mut records = self.offsets.delete_topics(is_deleted);
-        records.extend(self.pending_txn_offsets.delete_topics(is_deleted));
+        let mut records = self.offsets.delete_topics(image);
+        records.extend(self.pending_txn_offsets.delete_topics(image));
         self.apply_in_batches(&mut step, records);
 
         self.share_configs = group_overrides(image, |overrides| self.config.share.with_overrides(overrides));

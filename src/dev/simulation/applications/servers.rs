@@ -21,7 +21,6 @@ use strandline_coordinator::{
     TxnCoordinatorShard,
 };
 use strandline_log::{FirstTxnBatch, TxnVerificationGuard};
-use strandline_metadata::MetadataImage;
 use strandline_protocol::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use strandline_protocol::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
@@ -320,7 +319,7 @@ impl Simulation {
                 let stable = partitions.iter().map(|index| {
                     let read = |groups: &GroupCoordinatorShard| {
                         let topics = OffsetFetchSelection::Named(vec![(name.to_string(), vec![*index])]);
-                        let fetched = groups.fetch_offsets(&group_id, &topics, &MetadataImage::default());
+                        let fetched = groups.fetch_offsets(&group_id, &topics, &self.cluster.image);
                         let offset = fetched[0].1[0].1.as_ref().map_or(-1, |found| found.offset);
                         let is_unstable = request.require_stable && groups.is_unstable(&group_id, name, *index);
                         if is_unstable { (-1, ErrorCode::UNSTABLE_OFFSET_COMMIT) } else { (offset, ErrorCode::NONE) }

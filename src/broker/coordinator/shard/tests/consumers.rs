@@ -259,7 +259,7 @@ fn group_configs_override_broker_timeouts() {
         };
         image.apply(&MetadataRecord::Config(config)).unwrap();
     }
-    let step = world.shard.on_metadata(&image, &[], world.now);
+    let step = world.shard.on_metadata(&image, world.now);
     world.take(step);
     let mut a = Reader::new("a", &["t"]);
     settle(&mut world, &image, &mut [&mut a]);

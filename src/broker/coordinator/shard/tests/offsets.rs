@@ -77,29 +77,33 @@ fn oversized_metadata_fails_only_its_own_partition() {
 
 #[test]
 fn a_recreated_topic_does_not_inherit_committed_offsets() {
-    let mut world = World::new();
-    world.image = image_of(&[("t", Uuid([1; 16]))]);
-    let mut request = world.commit_of("g", "", -1, "t", 5);
-    request.topics[0].topic_id = Uuid([1; 16]);
-    world.send_commit(request);
-    assert_eq!(world.offset("g", "t"), Some(5));
+    let fetch_all = |world: &World| world.shard.fetch_offsets("g", &OffsetFetchSelection::All, &world.image);
 
-    let fetch_all = |shard: &GroupCoordinatorShard, image: &MetadataImage| {
-        shard.fetch_offsets("g", &OffsetFetchSelection::All, image)
-    };
-    assert_eq!(fetch_all(&world.restarted(), &world.image), fetch_all(&world.shard, &world.image));
+    // Offsets that Kafka or a restore wrote may have no topic ID.
+    for stored_topic_id in [Uuid([1; 16]), Uuid::ZERO] {
+        let mut world = World::new();
+        let mut request = world.commit_of("g", "", -1, "t", 5);
+        request.topics[0].topic_id = stored_topic_id;
+        world.send_commit(request);
+        assert_eq!(world.restarted().offsets, world.shard.offsets);
 
-    // Requests see the new image before the coordinator is notified.
-    world.image = image_of(&[("t", Uuid([2; 16]))]);
-    assert_eq!(world.offset("g", "t"), None);
-    assert_eq!(fetch_all(&world.shard, &world.image), []);
+        world.image = image_of(&[("t", Uuid([1; 16]))]);
+        let step = world.shard.on_metadata(&world.image, world.now);
+        world.take(step);
+        assert_eq!(world.offset("g", "t"), Some(5));
 
-    // The tombstone is written, but not yet replicated.
-    world.lag();
-    let step = world.shard.on_metadata(&world.image, &["t"], world.now);
-    world.take(step);
-    assert_eq!(world.offset("g", "t"), None);
-    assert_eq!(fetch_all(&world.shard, &world.image), []);
+        // Requests see the new image before the coordinator is notified.
+        world.image = image_of(&[("t", Uuid([2; 16]))]);
+        assert_eq!(world.offset("g", "t"), None, "{stored_topic_id}");
+        assert_eq!(fetch_all(&world), [], "{stored_topic_id}");
+
+        // The tombstone is written, but not yet replicated.
+        world.lag();
+        let step = world.shard.on_metadata(&world.image, world.now);
+        world.take(step);
+        assert_eq!(world.offset("g", "t"), None, "{stored_topic_id}");
+        assert_eq!(fetch_all(&world), [], "{stored_topic_id}");
+    }
 }
 
 #[test]
@@ -226,7 +230,8 @@ fn deleting_a_topic_deletes_its_offsets() {
     world.commit("g", "", -1, "t", 5);
     world.commit("h", "", -1, "t", 5);
     world.commit("h", "", -1, "u", 5);
-    let step = world.shard.on_metadata(&image_of(&[("u", Uuid([1; 16]))]), &["t"], world.now);
+    world.image = image_of(&[("u", Uuid([1; 16]))]);
+    let step = world.shard.on_metadata(&world.image, world.now);
     world.take(step);
     assert_eq!((world.offset("g", "t"), world.offset("h", "t"), world.offset("h", "u")), (None, None, Some(5)));
 }
@@ -236,15 +241,20 @@ fn metadata_update_deletes_offsets_of_recreated_topics() {
     let mut world = World::new();
     let old = Uuid([1; 16]);
     let new = Uuid([2; 16]);
-    for (topic, topic_id) in [("t", old), ("u", old), ("v", Uuid::ZERO), ("w", Uuid::ZERO)] {
+    for (topic, topic_id) in [("t", old), ("u", Uuid([6; 16])), ("v", Uuid::ZERO), ("w", Uuid::ZERO)] {
         let mut request = world.commit_of("g", "", -1, topic, 5);
         request.topics[0].topic_id = topic_id;
         world.send_commit(request);
     }
-    let image = image_of(&[("t", new), ("v", new), ("w", new)]);
-    let step = world.shard.on_metadata(&image, &["w"], world.now);
-    world.take(step);
-    // The offset for `v` has no topic ID and no deletion was reported, so it is kept.
+    // The offsets for `v` and `w` have no topic ID. Only `v` is never deleted.
+    let kept = ("v", Uuid([3; 16]));
+    let before = image_of(&[("t", old), kept, ("w", Uuid([4; 16]))]);
+    let after = image_of(&[("t", new), kept, ("w", Uuid([5; 16]))]);
+    for image in [before, after] {
+        world.image = image;
+        let step = world.shard.on_metadata(&world.image, world.now);
+        world.take(step);
+    }
     let left: Vec<_> = ["t", "u", "v", "w"].into_iter().filter(|topic| world.offset("g", topic).is_some()).collect();
     assert_eq!(left, ["v"]);
     assert_eq!(world.restarted().offset_count(), 1);

@@ -1,5 +1,6 @@
 //! Tests of restoring the state from the log after a restart.
 
+use super::offsets::image_of;
 use super::*;
 
 #[test]
@@ -142,11 +143,11 @@ fn records_written_by_kafka_round_trip_byte_for_byte() {
     assert_eq!((member.group_instance_id.as_deref(), member.session_timeout_ms), (Some("one"), 45_000));
     assert!(active.is_subscribed_to("t") && !active.is_subscribed_to("u"));
     let topics = OffsetFetchSelection::Named(vec![("t".to_owned(), vec![0])]);
+    let topic_id = Uuid(0x68a3_d581_e0b8_4908_a1c0_4441_a29d_abf0_u128.to_be_bytes());
+    let image = image_of(&[("t", topic_id)]);
     let offset = |group: &str| {
-        shard.fetch_offsets(group, &topics, &MetadataImage::default())[0].1[0]
-            .1
-            .clone()
-            .map(|committed| committed.offset)
+        let fetched = shard.fetch_offsets(group, &topics, &image);
+        fetched[0].1[0].1.as_ref().map(|committed| committed.offset)
     };
     assert_eq!((offset("h"), offset("g")), (Some(5), Some(10)));
 }

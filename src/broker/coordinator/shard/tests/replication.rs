@@ -105,7 +105,7 @@ fn deletions_also_remove_unreplicated_offsets() {
                 let topics = [("t".to_owned(), vec![0]), ("u".to_owned(), vec![0])];
                 world.shard.delete_offsets(token.into(), "g", &topics)
             }
-            _ => world.shard.on_metadata(&image_of(&[]), &["t", "u"], world.now),
+            _ => world.shard.on_metadata(&image_of(&[]), world.now),
         };
         world.take(step);
         assert_eq!(world.offset("g", "t"), Some(5), "the deletion of the {what} may still be lost");

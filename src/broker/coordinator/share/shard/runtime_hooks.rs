@@ -59,7 +59,7 @@ impl Coordinator for ShareCoordinatorShard {
     }
 
     /// Deletes the states of deleted topics.
-    fn on_metadata(&mut self, image: &MetadataImage, _: &[&str], _: Timestamp) -> ShareCoordinatorResult {
+    fn on_metadata(&mut self, image: &MetadataImage, _: Timestamp) -> ShareCoordinatorResult {
         let mut step = ShareCoordinatorResult::default();
         let deleted_keys = self.states.keys().filter(|key| image.topic_by_id(key.topic_id).is_none());
         let records: Vec<ShareStateRecord> = deleted_keys

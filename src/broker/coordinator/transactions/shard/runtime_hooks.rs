@@ -60,7 +60,7 @@ impl Coordinator for TxnCoordinatorShard {
         step
     }
 
-    fn on_metadata(&mut self, image: &MetadataImage, _deleted: &[&str], _now: Timestamp) -> TxnCoordinatorResult {
+    fn on_metadata(&mut self, image: &MetadataImage, _now: Timestamp) -> TxnCoordinatorResult {
         self.transaction_version = image.features().get(FEATURE).copied().unwrap_or(0);
         TxnCoordinatorResult::default()
     }
