@@ -144,9 +144,9 @@ def test_readme_names_the_workload_with_the_lowest_cpu_efficiency() -> None:
         r"^\| ([^|]+) \|[^|]+\|[^|]+\| ([\d.]+) (?:\|[^|;]+;[^|;]+){2}\|$", benchmark_pages(), re.MULTILINE
     )
     workload, factor = min(rows, key=lambda row: float(row[1]))
-    assert workload == "Produce JSON events with lz4"
+    assert workload == "Java clients, 5,000 records/s through 100 partitions"
 
-    [claimed] = re.findall(r"small lz4 batches\S+ at (\S+) times", readme_prose())
+    [claimed] = re.findall(r"Java clients at a low rate\S+ at (\S+) times", readme_prose())
     assert float(claimed) == pytest.approx(1 / float(factor), rel=0.03)
 
 
