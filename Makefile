@@ -45,7 +45,7 @@ EXAMPLES := --line-length 88 README.md docs
 # `cargo fmt` does not find these files, because the API table declares their modules.
 API_FILES = src/wire/protocol/messages/*.rs src/broker/broker/handlers/*.rs
 # The commit of the last release. The rolling upgrade test starts from its binary.
-RELEASE := 54bb338
+RELEASE := 5909b43
 RELEASED := $(CARGO_TARGET_DIR)/released/strandline-$(RELEASE)
 MIRROR_MAKER := .peers/mirror-maker/.complete
 OLD_KAFKA := .peers/old-kafka/.complete
