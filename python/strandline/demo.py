@@ -266,7 +266,7 @@ class Victim:
 def produce(cluster: sl.Cluster, sent: Sequence[Flight], step: Step, victim: Victim) -> None:
     """Send every flight and wait until each is written to all in-sync replicas."""
     last: sl.Delivery | None = None
-    with cluster.producer(acks="all", linger_ms=20, batch_size=256 * 1024) as producer:
+    with cluster.producer(acks="all", linger_ms=20) as producer:
         send = producer.send
         flights = step.track(sent, len(sent))
         for flight in flights if victim.broker is None else victim.watch(flights):

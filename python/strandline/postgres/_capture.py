@@ -35,9 +35,6 @@ if TYPE_CHECKING:
 
 # The time between measurements of the slot, in seconds. A measurement expires after three intervals.
 MEASURE_INTERVAL = 1.0
-# A micro-batch is too small for the producer's batches to grow adaptively. The producer splits any batch that a broker
-# rejects as too large.
-_BATCH_BYTES = 256 << 10
 _BLOCKER = """
 SELECT (pg_blocking_pids(pid))[1] FROM pg_stat_activity
 WHERE application_name = current_setting('application_name') AND datname = current_database()
@@ -253,7 +250,7 @@ class CaptureRunner(DatabaseRunner):
     def _attempt(self, db: Connection) -> None:
         """Load the checkpoint and run one capture session, until it finishes or fails."""
         limit_ms = longest_transaction(self.client)
-        with self.ownership.new_log(transaction_timeout_ms=limit_ms, batch_size=_BATCH_BYTES) as log:
+        with self.ownership.new_log(transaction_timeout_ms=limit_ms) as log:
             self.report(read=self.status.written)
 
             state = self.ownership.load(log) or {}

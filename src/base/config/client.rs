@@ -104,7 +104,7 @@ pub mod producer {
         /// Prevents retries from duplicating or reordering records. Requires `acks=all`, `retries` above 0, and at most
         /// 5 in-flight requests.
         ENABLE_IDEMPOTENCE: Bool = "enable.idempotence", (true), Any, High, Honoured;
-        /// Target batch size. A batch is sent once it reaches this size.
+        /// A batch is sent once it reaches this size. If unset, batches grow up to the topic's limit or 1 MB.
         BATCH_SIZE: Bytes = "batch.size", (16 * KIB), AtLeast(0), Medium, Honoured;
         /// How long a batch waits for more records.
         LINGER_MS: Ms = "linger.ms", (5), AtLeast(0), Medium, Honoured;
@@ -196,7 +196,7 @@ pub mod consumer {
         FETCH_MAX_WAIT_MS: IntMs = "fetch.max.wait.ms", (500), AtLeast(0), Low, Honoured;
         /// Maximum size of a fetch response.
         FETCH_MAX_BYTES: Bytes = "fetch.max.bytes", (50 * MIB), AtLeast(0), Medium, Honoured;
-        /// Maximum bytes per partition in a fetch response.
+        /// Maximum bytes per partition in a fetch response. If unset, fewer than eight partitions share 8 MB.
         MAX_PARTITION_FETCH_BYTES: Bytes = "max.partition.fetch.bytes", (MIB), AtLeast(0), High, Honoured;
         /// `read_committed` hides records from open and aborted transactions.
         ISOLATION_LEVEL: Text = "isolation.level", ("read_committed"), OneOf(&["read_committed", "read_uncommitted"]), Medium, Honoured;

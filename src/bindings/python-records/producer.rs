@@ -45,8 +45,8 @@ use crate::transaction::{AsyncTransaction, Transaction};
 /// Create one with `Cluster.producer` or `Client.producer`, or connect directly with
 /// `Producer("host:9092")`.
 ///
-/// Records are batched per partition and sent in the background. A batch is sent when it reaches
-/// `batch_size`, or after `linger_ms`. Keys map to the same partitions as in Kafka's Java client.
+/// Records are batched per partition and sent in the background. A batch is sent when it is
+/// full, or after `linger_ms`. Keys map to the same partitions as in Kafka's Java client.
 /// Records without a key rotate across partitions, one batch at a time.
 ///
 /// Parameters

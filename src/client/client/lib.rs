@@ -13,6 +13,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod consumer;
+mod link_estimate;
 pub mod metrics;
 mod open_transactions;
 pub mod producer;

@@ -212,7 +212,6 @@ impl<'a> ArrowTableProducer<'a> {
                     return false;
                 }
                 now = clock.now();
-                bulk.adjust_batch_size();
             }
 
             let table_row = first_table_row + row as u64;

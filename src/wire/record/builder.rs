@@ -198,6 +198,11 @@ impl BatchBuilder {
         Some(())
     }
 
+    /// Allocates room for `capacity` uncompressed bytes in total.
+    pub fn set_capacity(&mut self, capacity: usize) {
+        self.buffer.reserve_exact(capacity.saturating_sub(self.buffer.len()));
+    }
+
     /// Returns an upper bound on the encoded size of a record with the given key, value and header sizes.
     pub fn record_size_bound(key: usize, value: usize, headers: usize) -> usize {
         1 + MAX_VARLONG + 5 * MAX_VARINT + key + value + headers

@@ -225,13 +225,13 @@ def batch_sizes(
     topic_config: dict[str, Any], producer_config: dict[str, Any], *, may_describe: bool = True, **broker_config: Any
 ) -> list[int]:
     """Send a large table, and return the total value size of each produced batch."""
-    values = [b"%01000d" % number for number in range(8_000)]
+    values = [b"%01000d" % number for number in range(12_000)]
     with sl.Cluster(**broker_config) as cluster:
         topic, broker = cluster.create_topic("large", num_partitions=1, **topic_config), cluster.brokers[0]
         if not may_describe:
             broker.fail_requests("DescribeConfigs", error="TOPIC_AUTHORIZATION_FAILED", times=100)
         broker.record_requests()
-        with cluster.producer(linger_ms=10_000, **{"buffer_memory": 2 << 20, **producer_config}) as producer:
+        with cluster.producer(linger_ms=10_000, **{"buffer_memory": 4 << 20, **producer_config}) as producer:
             producer.send_table(topic.name, pa.table({"v": values}), value="v")
             # With `acks=0` there is no response to wait for, so consume the records instead.
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
@@ -244,12 +244,16 @@ def batch_sizes(
 @pytest.mark.parametrize(
     ("topic_config", "producer_config", "may_describe", "largest"),
     [
-        # Batches queued behind a slow response are merged, so the growth cases use `acks=0`, which has no responses.
-        ({}, {"acks": 0}, True, 250_000),
-        ({"max_message_bytes": 200_000}, {"acks": 0}, True, 50_000),
-        ({"max_message_bytes": 20_000}, {"acks": 0}, True, 16_384),
-        ({"max_message_bytes": 10_000_000}, {"acks": 0, "max_request_size": 10_000_000}, True, 250_000),
-        ({}, {"acks": 0, "max_request_size": 400_000}, True, 100_000),
+        ({}, {}, True, 1_000_000),
+        ({}, {}, False, 1_000_000),
+        ({}, {"acks": 1}, True, 1_000_000),
+        ({}, {"acks": 0}, True, 1_000_000),
+        ({}, {"compression_type": "lz4"}, True, 1_000_000),
+        ({"max_message_bytes": 200_000}, {"acks": 1}, True, 200_000),
+        ({"max_message_bytes": 200_000}, {"acks": 0}, True, 200_000),
+        ({"max_message_bytes": 20_000}, {"acks": 0}, True, 20_000),
+        ({"segment_bytes": 1 << 20, "max_message_bytes": 10_000_000}, {"max_request_size": 10_000_000}, True, 1_000_000),
+        ({}, {"acks": 0, "max_request_size": 400_000}, True, 400_000),
         ({}, {"acks": 0, "buffer_memory": 600_000}, True, 150_000),
         ({}, {"batch_size": 16_384}, True, 16_384),
         ({}, {"acks": 0}, False, 16_384),
@@ -262,18 +266,9 @@ def test_large_table_batches_grow_to_the_allowed_size(
     assert 0.9 * largest < max(batch_sizes(topic_config, producer_config, may_describe=may_describe)) <= largest
 
 
-@pytest.mark.parametrize(("limit", "least"), [(1_000_000, 225_000), (200_000, 45_000), (20_000, 14_000)])
-def test_acknowledged_batches_grow_within_topic_size_limit(limit: int, least: int) -> None:
-    assert least < max(batch_sizes({"max_message_bytes": limit}, {"acks": 1})) <= limit
-
-
-@pytest.mark.parametrize(("limit", "grown"), [(1_000_000, 247_000), (200_000, 49_000)])
-def test_acknowledged_batches_grow_to_a_quarter_of_the_limit(limit: int, grown: int) -> None:
-    # After a slow response, the producer could merge every grown batch with its neighbors. It never merges batches if
-    # the broker's request limit is less than twice `max_request_size`.
-    producer = {"acks": 1, "max_request_size": 1_048_576}
-    sizes = batch_sizes({"max_message_bytes": limit}, producer, socket_request_max_bytes=2_000_000)
-    assert max(sizes) == grown
+def test_batches_grow_to_half_of_a_small_request_limit() -> None:
+    assert 900_000 < max(batch_sizes({}, {"acks": 1}, socket_request_max_bytes=2_000_000)) <= 1_000_000
+    assert 90_000 < max(batch_sizes({}, {"acks": 1}, socket_request_max_bytes=200_000)) <= 100_000
 
 
 @pytest.mark.parametrize("acks", ["all", 0])

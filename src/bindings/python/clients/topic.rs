@@ -281,11 +281,6 @@ impl Topic {
         self.sizes(py)?.remote.ok_or_else(no_remote_size)
     }
 
-    /// Return another topic of the same cluster.
-    fn _sibling(&self, name: &str) -> PyResult<Topic> {
-        Ok(Topic::new(self.parts()?.0, name))
-    }
-
     /// Return the offset of the first available record in each partition, in partition order.
     fn earliest_offsets(&self, py: Python<'_>) -> PyResult<Vec<Offset>> {
         self.offsets(py, EARLIEST)

@@ -2,7 +2,7 @@
 //!
 //! Any thread may append records, but only the sender removes batches. A partition with unsent batches appears exactly
 //! once in the sender's list. Memory is accounted per batch: at least `batch.size` is reserved when a batch is created,
-//! and released when the batch completes.
+//! the reservation doubles as the batch grows beyond that, and it is released when the batch completes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -49,8 +49,6 @@ pub struct RecordAccumulator {
     /// Each record looks up its topic, and comparing a few names costs less than hashing one.
     topics: RwLock<BTreeMap<Arc<str>, Arc<TopicBatchQueues>>>,
     memory: BufferMemory,
-    /// The largest batch size requested so far: `batch.size`, or more for a table's batches.
-    max_batch_size: AtomicUsize,
     /// Partitions with unsent batches that the sender has not seen yet.
     ready_queues: Mutex<Vec<Arc<UnsentBatchQueue>>>,
     /// Wakes the sender.
@@ -85,10 +83,12 @@ pub(crate) struct TopicBatchQueues {
     compression_ratio: Arc<CompressionRatio>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct BufferMemory {
     limit: usize,
     used: AtomicUsize,
+    /// The largest reservation that was denied since the buffer was last empty.
+    largest_denied: AtomicUsize,
     freed: Notify,
 }
 
@@ -99,9 +99,8 @@ impl RecordAccumulator {
         let transactions = transactional.map(|transaction| {
             Arc::new(TransactionManager::new(&transaction.id, transaction.timeout_ms, &config, seed))
         });
-        let memory = BufferMemory { limit: config.buffer_memory, used: AtomicUsize::new(0), freed: Notify::new() };
+        let memory = BufferMemory { limit: config.buffer_memory, ..BufferMemory::default() };
         RecordAccumulator {
-            max_batch_size: AtomicUsize::new(config.batch_size),
             config,
             clock,
             topics: RwLock::default(),
@@ -129,10 +128,7 @@ impl RecordAccumulator {
     ) -> Result<RecordDeliveryFuture, RecordAppendRejection> {
         let topics = self.topics.read();
         let topic = topics.get(record.topic).ok_or_else(|| self.unknown_topic())?;
-        let batch_size = self.config.batch_size;
-        self.append_to_topic(topic, record, batch_size, view, |batch, index, timestamp| {
-            batch.delivery(index, timestamp)
-        })
+        self.append_to_topic(topic, record, view, |batch, index, timestamp| batch.delivery(index, timestamp))
     }
 
     /// Returns the queues of a known topic: see [`RecordAccumulator::append_to_topic`].
@@ -154,14 +150,13 @@ impl RecordAccumulator {
         }
     }
 
-    /// Like [`RecordAccumulator::append`], for an already resolved topic and a given `batch_size`. `on_appended` runs
-    /// under the partition's lock with the batch, and with the record's index and timestamp.
+    /// Like [`RecordAccumulator::append`], for an already resolved topic. `on_appended` runs under the partition's
+    /// lock with the batch, and with the record's index and timestamp.
     #[inline]
     pub(crate) fn append_to_topic<T>(
         &self,
         topic: &TopicBatchQueues,
         record: &ProducerRecord<'_>,
-        batch_size: usize,
         topic_metadata: impl Fn() -> Option<Arc<CachedTopicMetadata>>,
         on_appended: impl FnOnce(&Arc<BatchDeliveryHandle>, u32, Timestamp) -> T,
     ) -> Result<T, RecordAppendRejection> {
@@ -209,15 +204,14 @@ impl RecordAccumulator {
             return Err(RecordAppendRejection::Never(transactions.rejection_error()));
         }
 
-        if !matches!(&inner.open_batch, Some(open) if open.builder.has_room(max_record_size, open.batch_size)) {
-            // On a busy partition, a batch that directly follows a full one is allocated larger.
-            let mut batch_size = batch_size;
+        if !matches!(&inner.open_batch, Some(open) if open.builder.has_room(max_record_size, open.size_limit)) {
             if let Some(full) = inner.open_batch.take() {
-                batch_size = batch_size.max(queue.busy_batch_size.load(Ordering::Relaxed));
                 inner.full_batches.push_back(full);
                 self.sender_wakeup.notify_one();
             }
-            inner.open_batch = Some(self.open_batch(topic, queue, max_record_size, batch_size)?);
+            // Behind a full batch, this one will probably fill too, and growing it in steps would copy its records.
+            let expected_size = inner.full_batches.back().map_or(0, |full| full.reserved_bytes);
+            inner.open_batch = Some(self.open_batch(topic, queue, max_record_size, expected_size)?);
             // Add the queue to the sender's ready list, unless it is already there.
             if !std::mem::replace(&mut inner.is_in_ready_list, true) {
                 self.ready_queues.lock().push(queue.clone());
@@ -226,6 +220,10 @@ impl RecordAccumulator {
         }
 
         let Some(open) = &mut inner.open_batch else { return Err(RecordAppendRejection::Memory) };
+        let needed = open.builder.uncompressed_size() + max_record_size;
+        if needed > open.reserved_bytes && open.size_limit > self.config.batch_size {
+            self.grow_batch(open, needed)?;
+        }
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
 
         // A compressed batch can outgrow its reservation. Account for the excess, but never wait for it.
@@ -237,7 +235,7 @@ impl RecordAccumulator {
 
         open.delivery.set_records(index as u32 + 1);
         let result = on_appended(&open.delivery, index as u32, timestamp);
-        if open.builder.is_full(open.batch_size)
+        if open.builder.is_full(open.size_limit)
             && let Some(full) = inner.open_batch.take()
         {
             inner.full_batches.push_back(full);
@@ -253,16 +251,12 @@ impl RecordAccumulator {
         topic: &TopicBatchQueues,
         queue: &UnsentBatchQueue,
         max_record_size: usize,
-        batch_size: usize,
+        expected_size: usize,
     ) -> Result<UnsentBatch, RecordAppendRejection> {
-        self.max_batch_size.fetch_max(batch_size, Ordering::AcqRel);
-
-        let size = batch_size.max(max_record_size + strandline_record::HEADER_LEN);
-        if !self.memory.reserve(size) {
-            // Wake the sender so that open batches stop lingering: no records can be added until memory is freed.
-            self.sender_wakeup.notify_one();
-            return Err(RecordAppendRejection::Memory);
-        }
+        let batch_size = self.config.batch_size;
+        let size_limit = batch_size.max(queue.size_limit.load(Ordering::Relaxed));
+        let size = expected_size.clamp(batch_size, size_limit).max(max_record_size + strandline_record::HEADER_LEN);
+        self.reserve_memory(size)?;
 
         let compression = self.config.compression;
         let transactional = self.transactions.is_some();
@@ -270,7 +264,7 @@ impl RecordAccumulator {
         let mut builder = BatchBuilder::new(options);
         // The ratio is only an estimate, so do not rely on it for an enlarged batch, which must stay within the size
         // limit, or with `acks=0`, where an oversized batch is silently lost.
-        if compression.codec() != Codec::None && batch_size == self.config.batch_size && self.config.acks != 0 {
+        if compression.codec() != Codec::None && size_limit == batch_size && self.config.acks != 0 {
             builder.set_expected_ratio(topic.compression_ratio.get());
         }
 
@@ -279,7 +273,26 @@ impl RecordAccumulator {
             delivery.skip_linger_when_awaited(self.sender_wakeup.clone());
         }
         self.track_batch(&delivery);
-        Ok(UnsentBatch { builder, delivery, created_at: self.clock.monotonic(), reserved_bytes: size, batch_size })
+        Ok(UnsentBatch { builder, delivery, created_at: self.clock.monotonic(), reserved_bytes: size, size_limit })
+    }
+
+    /// Reserves more memory for an open batch, so that it can hold at least `needed` bytes.
+    #[cold]
+    fn grow_batch(&self, batch: &mut UnsentBatch, needed: usize) -> Result<(), RecordAppendRejection> {
+        let size = (2 * batch.reserved_bytes).min(batch.size_limit).max(needed);
+        self.reserve_memory(size - batch.reserved_bytes)?;
+        batch.reserved_bytes = size;
+        batch.builder.set_capacity(size);
+        Ok(())
+    }
+
+    fn reserve_memory(&self, bytes: usize) -> Result<(), RecordAppendRejection> {
+        if self.memory.reserve(bytes) {
+            return Ok(());
+        }
+        // Wake the sender so that open batches stop lingering: no records can be added until memory is freed.
+        self.sender_wakeup.notify_one();
+        Err(RecordAppendRejection::Memory)
     }
 
     fn too_large_error(&self, bound: usize) -> ClientError {
@@ -401,8 +414,7 @@ impl RecordAccumulator {
     pub(crate) fn is_flush_in_progress(&self) -> bool {
         self.flushes_in_progress.load(Ordering::Acquire) > 0
             || self.is_closed.load(Ordering::Acquire)
-            || self.memory.used.load(Ordering::Acquire) + self.max_batch_size.load(Ordering::Acquire)
-                > self.memory.limit
+            || self.memory.is_exhausted(self.config.batch_size)
     }
 
     /// Disables `linger.ms` until the guard is dropped.
@@ -435,8 +447,7 @@ impl RecordAccumulator {
     /// Stops tracking a completed batch and releases its memory.
     pub(crate) fn release_batch(&self, batch: &Arc<BatchDeliveryHandle>, reserved: usize) {
         self.incomplete_batches.lock().remove(&(Arc::as_ptr(batch) as usize));
-        self.memory.used.fetch_sub(reserved, Ordering::AcqRel);
-        self.memory.freed.notify_waiters();
+        self.memory.release(reserved);
     }
 
     /// Returns a future that completes when memory is released after this call (even if it is first polled later).
@@ -484,6 +495,24 @@ impl TopicBatchQueues {
 impl BufferMemory {
     fn reserve(&self, size: usize) -> bool {
         let add = |used: usize| (used == 0 || used + size <= self.limit).then_some(used + size);
-        self.used.try_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok()
+        let is_reserved = self.used.try_update(Ordering::AcqRel, Ordering::Acquire, add).is_ok();
+        if !is_reserved {
+            self.largest_denied.fetch_max(size, Ordering::AcqRel);
+        }
+        is_reserved
+    }
+
+    fn release(&self, size: usize) {
+        if self.used.fetch_sub(size, Ordering::AcqRel) == size {
+            self.largest_denied.store(0, Ordering::Release);
+        }
+        // A waiting send tries again, and so restores `largest_denied` if it is denied again.
+        self.freed.notify_waiters();
+    }
+
+    /// Returns whether a new batch, or a reservation like one that was denied, would have to wait.
+    fn is_exhausted(&self, batch_size: usize) -> bool {
+        let wanted = batch_size.max(self.largest_denied.load(Ordering::Acquire));
+        self.used.load(Ordering::Acquire) + wanted > self.limit
     }
 }

@@ -16,7 +16,6 @@ use std::time::Duration;
 use strandline_common::ids::Offset;
 
 use super::accumulator::{FlushInProgressGuard, LingerGuard, RecordAppendRejection, TopicBatchQueues};
-use super::batch_size::AdaptiveBatchSize;
 use super::delivery::BatchDeliveryHandle;
 use super::failures::{TopicSendFailureSummary, is_same_kind};
 use super::{Producer, ProducerRecord, RecordDeliveryFuture};
@@ -36,7 +35,6 @@ pub struct BulkProducer<'a> {
     /// Makes quota throttling slow the send down instead of failing records.
     _linger_guard: LingerGuard<'a>,
     tracker: BulkDeliveryTracker,
-    batch_size: AdaptiveBatchSize,
 }
 
 /// A record that a bulk send could not write.
@@ -122,8 +120,6 @@ struct BulkDeliveryTracker {
     /// The newest batch of each partition.
     open_batches: Vec<Option<BulkProducerBatchRecords>>,
     closed_batches: Vec<BulkProducerBatchRecords>,
-    /// The number of batches started so far.
-    started_batch_count: usize,
     /// Empty lists for reuse.
     spare_lists: Vec<Vec<TrackedRecord>>,
     report: BulkSendReport,
@@ -165,7 +161,6 @@ impl<'a> BulkProducer<'a> {
             flush_guard: None,
             _linger_guard: producer.accumulator.begin_bulk_send(),
             tracker: BulkDeliveryTracker::default(),
-            batch_size: AdaptiveBatchSize::new(&producer.config),
         })
     }
 
@@ -209,10 +204,10 @@ impl<'a> BulkProducer<'a> {
 
     #[inline]
     fn append(&mut self, number: u64, record: &ProducerRecord<'_>) -> std::result::Result<(), RecordAppendRejection> {
-        let BulkProducer { producer, topic, queues, tracker, batch_size, .. } = self;
+        let BulkProducer { producer, topic, queues, tracker, .. } = self;
         let view = || producer.network.view().topics.get(&**topic).cloned();
         let on_appended = |batch: &Arc<BatchDeliveryHandle>, index, _| tracker.track_record(batch, index, number);
-        producer.accumulator.append_to_topic(queues, record, batch_size.bytes, view, on_appended)
+        producer.accumulator.append_to_topic(queues, record, view, on_appended)
     }
 
     /// Retries a rejected record, blocking for buffer memory or topic metadata. Returns `false` if `deadline` passes
@@ -316,16 +311,6 @@ impl<'a> BulkProducer<'a> {
         }
     }
 
-    /// Grows the batch size if the table is large. Never blocks.
-    pub fn adjust_batch_size(&mut self) {
-        self.batch_size.adjust(
-            self.producer,
-            &self.topic,
-            self.queues.partition_count(),
-            self.tracker.started_batch_count,
-        );
-    }
-
     /// Collects the results of completed batches. Never blocks.
     pub fn collect_completed(&mut self) {
         self.has_fetched_metadata = false;
@@ -406,7 +391,6 @@ impl BulkDeliveryTracker {
         if self.open_batches.len() <= at {
             self.open_batches.resize_with(at + 1, || None);
         }
-        self.started_batch_count += 1;
         let mut records = self.spare_lists.pop().unwrap_or_default();
         records.push(TrackedRecord { index_in_batch: index, number_delta: 0 });
         let before = self.open_batches[at].replace(BulkProducerBatchRecords {

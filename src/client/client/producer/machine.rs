@@ -100,7 +100,7 @@ impl ProducerStateMachine {
         self.scheduler.set_bulk_mode(muted_until);
     }
 
-    /// Sets the maximum size of a topic's coalesced batches.
+    /// Sets the maximum size of a topic's batches.
     pub fn set_max_batch_size(&mut self, topic: &str, size: usize) {
         self.scheduler.set_max_batch_size(topic, size);
     }

@@ -5,6 +5,7 @@
 //! | `accumulator`, `partition_queue` | the queues of unsent records and their memory, which are all that `send` touches |
 //! | [`partitioner`] | choosing the partition of a record |
 //! | `size_limits` | the message for an oversized record |
+//! | `topic_limits` | the largest batch that a topic and its brokers accept |
 //! | `partitions` | the state machine that schedules batches, assigns sequence numbers, and handles responses |
 //! | `transaction` | the state machine for beginning, committing and aborting transactions |
 //! | `machine` | the I/O-free core that connects the queues and both state machines |
@@ -21,7 +22,6 @@
 
 #[doc(hidden)]
 pub mod accumulator;
-mod batch_size;
 pub mod bulk;
 #[doc(hidden)]
 pub mod coordinator;
@@ -35,6 +35,7 @@ pub(crate) mod partitions;
 pub mod record_queue;
 mod sender;
 mod size_limits;
+mod topic_limits;
 #[doc(hidden)]
 pub mod transaction;
 mod wakeup;

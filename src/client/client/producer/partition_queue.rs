@@ -24,8 +24,8 @@ pub struct UnsentBatchQueue {
     pub(crate) slot: OnceLock<usize>,
     /// Whether the topic was recreated without this partition.
     pub(super) is_deleted: AtomicBool,
-    /// The size for a batch that directly follows a full batch, or 0 for `batch.size`. The sender sets it.
-    pub(super) busy_batch_size: AtomicUsize,
+    /// The uncompressed size at which a batch is full, or 0 for `batch.size`. The sender sets it.
+    pub(super) size_limit: AtomicUsize,
     compression_ratio: Arc<CompressionRatio>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) struct UnsentBatch {
     /// The bytes of buffer memory reserved for the batch.
     pub(crate) reserved_bytes: usize,
     /// The size at which the batch is full.
-    pub(super) batch_size: usize,
+    pub(super) size_limit: usize,
 }
 
 impl std::fmt::Debug for UnsentBatch {
@@ -75,8 +75,8 @@ impl CompressionRatio {
 
 impl UnsentBatchQueue {
     pub(super) fn new(topic: Arc<str>, partition: i32, compression_ratio: Arc<CompressionRatio>) -> UnsentBatchQueue {
-        let (inner, slot, is_deleted, busy_batch_size) = Default::default();
-        UnsentBatchQueue { topic, partition, inner, slot, is_deleted, busy_batch_size, compression_ratio }
+        let (inner, slot, is_deleted, size_limit) = Default::default();
+        UnsentBatchQueue { topic, partition, inner, slot, is_deleted, size_limit, compression_ratio }
     }
 
     /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or
@@ -89,17 +89,18 @@ impl UnsentBatchQueue {
         inner.open_batch.take_if(|open| skips_linger || now >= open.created_at + linger)
     }
 
-    /// Merges the following full batches into `first` for as long as it stays within `size` bytes. Returns the merged
-    /// batches' delivery handles, which then point to the handle of `first`.
-    pub(crate) fn coalesce(&self, first: &mut UnsentBatch, size: usize) -> Vec<Arc<BatchDeliveryHandle>> {
+    /// Merges the waiting batches into `first`, up to the size limit. They exist if the limit was lower when their
+    /// records were appended. Returns the merged batches' delivery handles, which then point to the handle of `first`.
+    pub(crate) fn coalesce(&self, first: &mut UnsentBatch) -> Vec<Arc<BatchDeliveryHandle>> {
+        let size_limit = self.size_limit.load(Ordering::Relaxed);
         let mut joined = Vec::new();
-        loop {
-            // Copying outside the lock is safe, because only the sender removes batches.
-            let Some(next) = self.inner.lock().full_batches.pop_front() else { return joined };
+        // Copying outside the lock is safe, because only the sender removes batches.
+        while let Some(next) = self.take_within(size_limit.saturating_sub(first.builder.uncompressed_size())) {
             let start = first.builder.record_count().unsigned_abs();
-            if !first.builder.append_all(&next.builder, size) {
+            // The records' offset and timestamp deltas may need more bytes in the merged batch.
+            if !first.builder.append_all(&next.builder, size_limit) {
                 self.inner.lock().full_batches.push_front(next);
-                return joined;
+                break;
             }
 
             first.reserved_bytes += next.reserved_bytes;
@@ -107,11 +108,24 @@ impl UnsentBatchQueue {
             next.delivery.merge_into(&first.delivery, start);
             joined.push(next.delivery);
         }
+        joined
     }
 
-    /// Returns whether more than one full batch is waiting.
+    /// Takes the oldest batch, full or open, unless it is larger than `max_bytes`.
+    fn take_within(&self, max_bytes: usize) -> Option<UnsentBatch> {
+        let fits = |batch: &mut UnsentBatch| batch.builder.uncompressed_size() <= max_bytes;
+        let mut inner = self.inner.lock();
+        if inner.full_batches.is_empty() {
+            inner.open_batch.take_if(fits)
+        } else {
+            inner.full_batches.pop_front_if(fits)
+        }
+    }
+
+    /// Returns whether more records are waiting than fit one batch.
     pub(crate) fn has_backlog(&self) -> bool {
-        self.inner.lock().full_batches.len() > 1
+        let inner = self.inner.lock();
+        inner.full_batches.len() + usize::from(inner.open_batch.is_some()) > 1
     }
 
     /// Returns the time at which [`UnsentBatchQueue::take`] will return a batch. If the queue is empty, marks it as off

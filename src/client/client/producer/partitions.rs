@@ -22,7 +22,7 @@
 //! - A transactional producer gets its id and epoch from the transaction, and has none while no new batch may be sent.
 //!   Batches that already have sequence numbers are still retried.
 
-mod coalescing;
+mod batch_limit;
 pub(crate) mod partition;
 mod responses;
 
@@ -197,7 +197,11 @@ impl ProduceBatchScheduler {
     pub(crate) fn activate_ready_queues(&mut self, queues: Vec<Arc<UnsentBatchQueue>>) {
         for queue in queues {
             let slot = *queue.slot.get_or_init(|| {
-                self.partitions.push(PartitionProduceState::new(queue.clone()));
+                let mut partition = PartitionProduceState::new(queue.clone());
+                if let Some(sibling) = self.partitions_of(&queue.topic).next() {
+                    partition.size_limit = sibling.size_limit.for_sibling();
+                }
+                self.partitions.push(partition);
                 self.partitions.len() - 1
             });
             self.activate(slot);
@@ -347,6 +351,7 @@ impl ProduceBatchScheduler {
                 continue;
             }
 
+            self.request_topic_limit(slot, context.now);
             let drain_context = BatchDrainContext {
                 now: context.now,
                 linger: self.config.linger,
@@ -382,10 +387,30 @@ impl ProduceBatchScheduler {
         requests.into_iter().map(|(node, (_, sent))| (node, sent)).collect()
     }
 
-    /// Sets the maximum size of a topic's coalesced batches.
+    /// Requests the size limit of a partition's topic, if larger batches would help and the limit is missing or old.
+    fn request_topic_limit(&mut self, slot: usize, now: Duration) {
+        let partition = &self.partitions[slot];
+        let is_due = self.config.may_grow_batches && partition.size_limit.is_topic_limit_expired(now);
+        if !is_due || !partition.queue.has_backlog() {
+            return;
+        }
+
+        let topic = partition.queue.topic.clone();
+        for partition in self.partitions_of(&topic) {
+            partition.size_limit.on_topic_limit_requested(now);
+        }
+        self.results.topics_needing_limits.push(topic);
+    }
+
+    /// Sets the maximum size of a topic's batches.
     pub(crate) fn set_max_batch_size(&mut self, topic: &str, size: usize) {
-        let partitions = self.partitions.iter_mut().filter(|partition| *partition.queue.topic == *topic);
-        partitions.for_each(|partition| partition.coalescing.set_limit(size));
+        for partition in self.partitions_of(topic) {
+            partition.update_size_limit(|limit| limit.set_topic_limit(size));
+        }
+    }
+
+    fn partitions_of(&mut self, topic: &str) -> impl Iterator<Item = &mut PartitionProduceState> {
+        self.partitions.iter_mut().filter(move |partition| *partition.queue.topic == *topic)
     }
 
     /// Requests metadata for a partition that has batches but no known leader. Fails the batches if it was deleted.

@@ -26,7 +26,7 @@ use super::accumulator::RecordAccumulator;
 use super::machine::{OutgoingProduceRequest, ProducerStateMachine};
 use super::partitions::{InFlightBatch, PartitionStatusChange};
 use super::transaction::TxnResponse;
-use super::{batch_size, failures};
+use super::{failures, topic_limits};
 use crate::{ClientError, Result};
 use brokers::ProducerConnectionStates;
 
@@ -44,8 +44,8 @@ enum SenderEvent {
     },
     MetadataRefreshed(Result<Arc<MetadataSnapshot>>),
     ProducerIdResponse(Result<InitProducerIdResponse>),
-    /// The maximum size of a topic's coalesced batches.
-    BatchLimitFetched(Arc<str>, usize),
+    /// The maximum size of a topic's batches, if it is known.
+    BatchLimitFetched(Arc<str>, Option<usize>),
     /// The response to a transactional request.
     TransactionResponse(Result<TxnResponse>),
 }
@@ -285,7 +285,8 @@ impl ProducerSender {
                 self.metadata_refresh.not_before = now + self.config.retry.after(self.metadata_refresh.failures.max(1));
             }
             SenderEvent::ProducerIdResponse(outcome) => self.machine.on_producer_id_response(now, outcome),
-            SenderEvent::BatchLimitFetched(topic, size) => self.machine.set_max_batch_size(&topic, size),
+            SenderEvent::BatchLimitFetched(topic, Some(size)) => self.machine.set_max_batch_size(&topic, size),
+            SenderEvent::BatchLimitFetched(topic, None) => tracing::debug!(%topic, "the batch size limit is unknown"),
             SenderEvent::TransactionResponse(outcome) => self.machine.on_transaction_response(now, outcome),
         }
     }
@@ -350,7 +351,7 @@ impl ProducerSender {
         let output = self.machine.take_output();
         self.metadata_refresh.is_needed |= output.wants_metadata;
         for topic in output.topics_needing_limits {
-            let size = batch_size::max_coalesced_size(self.network.clone(), self.config.clone(), topic.clone());
+            let size = topic_limits::max_batch_size(self.network.clone(), self.config.clone(), topic.clone());
             self.tasks.push(Box::pin(async move { SenderEvent::BatchLimitFetched(topic, size.await) }));
         }
         for PartitionStatusChange { partition_name, error } in output.status_changes {

@@ -2,7 +2,7 @@
 
 use strandline_record::HEADER_LEN;
 
-use super::batch_size::{DEFAULT_BATCH_LIMIT, DEFAULT_REQUEST_LIMIT};
+use super::topic_limits::{DEFAULT_BATCH_LIMIT, DEFAULT_REQUEST_LIMIT};
 
 /// Names every producer limit that a record of up to `size` bytes exceeds. A send must not wait for the cluster's
 /// configs, so the topic and broker limits are named if the record exceeds their defaults.

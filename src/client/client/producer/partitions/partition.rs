@@ -41,6 +41,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -48,7 +49,7 @@ use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
 use strandline_record::batch::increment_sequence;
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, BatchProducerFields};
 
-use super::coalescing::BatchCoalescingLimit;
+use super::batch_limit::BatchSizeLimit;
 use crate::ClientError;
 use crate::producer::delivery::{BatchDeliveryHandle, BatchSplitPoint};
 use crate::producer::partition_queue::{UnsentBatch, UnsentBatchQueue};
@@ -74,6 +75,7 @@ pub(crate) struct SealedBatch {
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
     pub(crate) bytes: Bytes,
     pub(crate) record_count: i32,
+    pub(super) uncompressed_size: usize,
     /// The monotonic time at which the first record was appended.
     pub(super) created_at: Duration,
     /// The bytes of buffer memory reserved for the batch.
@@ -132,7 +134,7 @@ pub(crate) struct PartitionProduceState {
     pub(super) last_written_at: Duration,
     /// Why the last batch was not written.
     pub(super) last_error: Option<ClientError>,
-    pub(super) coalescing: BatchCoalescingLimit,
+    pub(super) size_limit: BatchSizeLimit,
     /// Batches that were merged into others and that the scheduler has not collected yet.
     pub(super) coalesced: Vec<Arc<BatchDeliveryHandle>>,
     /// Batches waiting to be retried, in order.
@@ -197,7 +199,7 @@ impl PartitionProduceState {
             not_before: Duration::ZERO,
             last_written_at: Duration::ZERO,
             last_error: None,
-            coalescing: BatchCoalescingLimit::default(),
+            size_limit: BatchSizeLimit::default(),
             coalesced: Vec::new(),
             retry_queue: VecDeque::new(),
             out_of_sequence: Vec::new(),
@@ -298,10 +300,14 @@ impl PartitionProduceState {
         let Some(mut waiting) = self.queue.take(context.now, context.linger, context.skips_linger) else {
             return PartitionSendAction::Wait(self.queue.next_batch_at(context.linger, context.skips_linger));
         };
-        if self.coalescing.size() > 0 {
-            self.coalesced = self.queue.coalesce(&mut waiting, self.coalescing.size());
-        }
+        self.coalesced = self.queue.coalesce(&mut waiting);
         self.seal_batch(waiting)
+    }
+
+    /// Changes the batch size limit, and applies it to the queue.
+    pub(super) fn update_size_limit(&mut self, update: impl FnOnce(&mut BatchSizeLimit)) {
+        update(&mut self.size_limit);
+        self.queue.size_limit.store(self.size_limit.bytes(), Ordering::Relaxed);
     }
 
     /// Returns whether a new batch would make the broker forget the oldest batch in flight, which may need a retry.
@@ -339,6 +345,7 @@ impl PartitionProduceState {
             delivery,
             bytes,
             record_count,
+            uncompressed_size,
             created_at,
             reserved_bytes,
             attempts: 1,
@@ -360,6 +367,12 @@ impl PartitionProduceState {
     pub(super) fn remove_in_flight(&mut self, sealed: &SealedBatch) {
         self.in_flight.remove(&sealed.order);
         self.size_probe.take_if(|order| *order == sealed.order);
+    }
+
+    /// Records the acknowledgement of a batch, which took `elapsed` including any throttle time.
+    pub(super) fn on_acknowledged(&mut self, now: Duration, sealed: &SealedBatch, elapsed: Duration) {
+        self.last_written_at = now;
+        self.update_size_limit(|limit| limit.on_acknowledged(sealed.uncompressed_size, elapsed));
     }
 
     /// Records that a batch is in the log. Returns the older rejected batches, which its success settles.
@@ -527,6 +540,7 @@ impl SealedBatch {
             builders[part].append(record.timestamp, record.key, record.value, record.headers);
         }
 
+        let uncompressed_sizes = builders.each_ref().map(BatchBuilder::uncompressed_size);
         let [first, second] = builders;
         let bytes = [first.build()?, second.build()?];
         let orders = [self.order, (self.order.0, self.order.1 + split_point.count())];
@@ -535,6 +549,7 @@ impl SealedBatch {
             delivery: deliveries[part].clone(),
             bytes: bytes[part].clone(),
             record_count: counts[part],
+            uncompressed_size: uncompressed_sizes[part],
             reserved_bytes: [0, self.reserved_bytes][part],
             order: orders[part],
             base_sequence: sequences[part],

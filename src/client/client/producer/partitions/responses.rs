@@ -13,13 +13,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use strandline_common::ids::Timestamp;
 use strandline_protocol::messages::produce::{PartitionProduceResponse, ProduceResponse};
 use strandline_protocol::{ApiKey, ErrorCode};
-use strandline_record::{BatchOptions, Codec};
+use strandline_record::BatchOptions;
 
 use super::super::delivery::{BatchDeliveryOutcome, BatchRecordErrors, BatchSplitPoint};
 use super::partition::{SealedBatch, SettledBatch};
@@ -35,17 +34,17 @@ impl ProduceBatchScheduler {
         sent: Vec<InFlightBatch>,
         result: Result<ProduceResponse>,
     ) {
-        for InFlightBatch { slot, sent_at, sealed, .. } in &sent {
+        for InFlightBatch { slot, sealed, .. } in &sent {
             self.partitions[*slot].remove_in_flight(sealed);
-            if let Ok(response) = &result {
-                self.adapt_batch_size(*slot, sealed, now.saturating_sub(*sent_at), response.throttle_time_ms > 0);
-            }
         }
 
-        for InFlightBatch { slot, topic_id, sealed, .. } in sent {
+        let throttle_ms = result.as_ref().map_or(0, |response| response.throttle_time_ms.max(0));
+        let throttle_time = Duration::from_millis(throttle_ms.unsigned_abs().into());
+        for InFlightBatch { slot, topic_id, sent_at, sealed } in sent {
+            let elapsed = now.saturating_sub(sent_at) + throttle_time;
             let response = match &result {
                 Ok(_) if self.config.acks == 0 => {
-                    self.partitions[slot].last_written_at = now;
+                    self.partitions[slot].on_acknowledged(now, &sealed, elapsed);
                     self.on_batch_written(slot, sealed, None, None);
                     continue;
                 }
@@ -63,7 +62,7 @@ impl ProduceBatchScheduler {
             });
             let mut partitions = topics.flat_map(|topic| &topic.partition_responses);
             match partitions.find(|partition| partition.index == queue.partition) {
-                Some(partition) => self.handle_partition_response(now, slot, sealed, partition),
+                Some(partition) => self.handle_partition_response(now, elapsed, slot, sealed, partition),
                 None => {
                     let context = format!("{}: no answer", self.partitions[slot].name());
                     let error = ClientError::kafka(ErrorCode::UNKNOWN_SERVER_ERROR, context);
@@ -73,36 +72,11 @@ impl ProduceBatchScheduler {
         }
     }
 
-    /// Adapts the size of the next batches to a response's latency.
-    fn adapt_batch_size(&mut self, slot: usize, sealed: &SealedBatch, latency: Duration, is_throttled: bool) {
-        if !self.config.may_grow_batches || self.config.acks == 0 {
-            return;
-        }
-
-        let memory_share = self.config.buffer_memory / 4 / self.partitions.len();
-        let partition = &mut self.partitions[slot];
-        partition.coalescing.on_response(latency, is_throttled);
-
-        // Only sequence numbers keep the order if a large batch has to be split. Compressed batches hold more records
-        // anyway.
-        let may_enlarge = self.config.idempotent && self.config.compression.codec() == Codec::None;
-        if may_enlarge && sealed.record_count > 1 && sealed.bytes.len() > self.config.batch_size / 2 {
-            partition.coalescing.count_full_batch();
-        }
-
-        partition.queue.busy_batch_size.store(partition.coalescing.busy_size().min(memory_share), Ordering::Relaxed);
-        if partition.coalescing.needs_size_limit(|| partition.queue.has_backlog()) {
-            let topic = partition.queue.topic.clone();
-            // Coalescing stays disabled until the topic's size limit has been fetched.
-            self.set_max_batch_size(&topic, 0);
-            self.results.topics_needing_limits.push(topic);
-        }
-    }
-
     /// Completes, splits, retries or fails a batch, according to the broker's result for its partition.
     fn handle_partition_response(
         &mut self,
         now: Duration,
+        elapsed: Duration,
         slot: usize,
         sealed: SealedBatch,
         result: &PartitionProduceResponse,
@@ -112,13 +86,13 @@ impl ProduceBatchScheduler {
             // The offset of an old duplicate is not known.
             let base_offset = (result.base_offset >= 0).then_some(result.base_offset);
             let append_time = (result.log_append_time_ms >= 0).then_some(result.log_append_time_ms);
-            self.partitions[slot].last_written_at = now;
+            self.partitions[slot].on_acknowledged(now, &sealed, elapsed);
             return self.on_batch_written(slot, sealed, base_offset, append_time);
         }
 
         let is_too_large = matches!(code, ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE);
         if is_too_large && sealed.record_count > 1 {
-            self.partitions[slot].coalescing.record_too_large(sealed.bytes.len());
+            self.partitions[slot].update_size_limit(|limit| limit.on_too_large(sealed.uncompressed_size));
             let half = BatchSplitPoint::Before(sealed.record_count.unsigned_abs() / 2);
             for part in self.split_batch(slot, sealed, half).into_iter().flatten() {
                 self.partitions[slot].queue_retry(part);

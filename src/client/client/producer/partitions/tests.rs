@@ -23,6 +23,8 @@ struct Bench {
     accumulator: RecordAccumulator,
     partitions: ProduceBatchScheduler,
     view: MetadataSnapshot,
+    /// The throttle time in the broker's responses.
+    throttle_time_ms: i32,
 }
 
 /// The epoch, first sequence number and first value of a batch.
@@ -38,7 +40,8 @@ impl Bench {
         let accumulator = RecordAccumulator::new(config.clone(), clock.clone(), 1);
         accumulator.set_partitions(&"t".into(), Uuid::ZERO, 1);
         let view = MetadataSnapshot::default().merged_with(&metadata(&MetadataRequest::default(), 1), true);
-        let mut bench = Bench { clock, accumulator, partitions: ProduceBatchScheduler::new(config, 1), view };
+        let mut bench =
+            Bench { clock, accumulator, partitions: ProduceBatchScheduler::new(config, 1), view, throttle_time_ms: 0 };
         bench.partitions.identity = Some(ProducerIdAndEpoch { id: 42, epoch: 0 });
         bench
     }
@@ -108,7 +111,8 @@ impl Bench {
     fn respond(&mut self, sent: Vec<InFlightBatch>, partition: PartitionProduceResponse) {
         let topic =
             TopicProduceResponse { name: "t".into(), partition_responses: vec![partition], ..Default::default() };
-        let response = ProduceResponse { responses: vec![topic], ..Default::default() };
+        let response =
+            ProduceResponse { responses: vec![topic], throttle_time_ms: self.throttle_time_ms, ..Default::default() };
         self.partitions.on_produce_response(self.now(), sent, Ok(response));
         self.deliver();
     }
@@ -154,11 +158,25 @@ fn error(delivery: &RecordDeliveryFuture) -> ClientError {
 
 const OUT_OF_ORDER: ErrorCode = ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER;
 
-/// Sends 3 MB and responds to each request after `millis`, rejecting request number `too_large` as too large. Checks
-/// the offsets, and returns the size of each batch.
-fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize> {
-    let mut bench = Bench::new(&[("batch.size", "16384"), ("delivery.timeout.ms", "600000")]);
-    bench.partitions.config.may_grow_batches = may_grow;
+/// How a broker responds to the batches of [`batch_sizes`].
+#[derive(Default)]
+struct Responses {
+    millis: u64,
+    /// The number of the request that is rejected as too large, counting from 1.
+    too_large: usize,
+    throttle_time_ms: i32,
+}
+
+/// Returns a producer with the default `batch.size` and `linger.ms`, and these other settings.
+fn with_default_batches(pairs: &[(&str, &str)]) -> Bench {
+    let defaults = [("batch.size", "16384"), ("linger.ms", "5"), ("delivery.timeout.ms", "6000000")];
+    let mut bench = Bench::new(&[&defaults, pairs].concat());
+    bench.partitions.config.may_grow_batches = true;
+    bench
+}
+
+/// Buffers 3 MB, and then sends one request at a time. Checks the offsets, and returns each batch's size in kB.
+fn batch_sizes(mut bench: Bench, responses: &Responses) -> Vec<usize> {
     let deliveries: Vec<RecordDeliveryFuture> = (0..3000).map(|number| bench.send(&format!("{number:1000}"))).collect();
     let done = Arc::new(std::sync::atomic::AtomicUsize::new(0));
     for delivery in &deliveries {
@@ -166,13 +184,17 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
         let done = done.clone();
         delivery.clone().on_batch_done(move || _ = done.fetch_add(delivery.is_done().into(), Ordering::Relaxed));
     }
+
+    bench.throttle_time_ms = responses.throttle_time_ms;
+    bench.advance_ms(5);
     let mut sizes = Vec::new();
     let mut end = 0;
     while let Some((_, sent)) = bench.next() {
         assert_eq!(seen(&sent), (0, end, format!("{end:1000}")));
-        bench.advance_ms(millis);
-        sizes.push(sent[0].sealed.bytes.len());
-        let result = if sizes.len() == too_large { Err(ErrorCode::MESSAGE_TOO_LARGE) } else { Ok(end.into()) };
+        bench.advance_ms(responses.millis);
+        sizes.push(sent[0].sealed.uncompressed_size / 1000);
+        let result =
+            if sizes.len() == responses.too_large { Err(ErrorCode::MESSAGE_TOO_LARGE) } else { Ok(end.into()) };
         end += if result.is_ok() { sent[0].sealed.record_count } else { 0 };
         bench.answer(sent, result);
     }
@@ -182,18 +204,33 @@ fn sizes_of_batches(may_grow: bool, millis: u64, too_large: usize) -> Vec<usize>
 }
 
 #[test]
-fn slow_broker_causes_coalescing_unless_batch_size_is_set() {
-    let thousands = |sizes: Vec<usize>| sizes.into_iter().map(|size| size / 1000).collect::<Vec<_>>();
-    assert_eq!(thousands(sizes_of_batches(true, 100, 0))[..5], [16, 64, 258, 985, 985]);
-    assert_eq!(thousands(sizes_of_batches(true, 100, 4))[..6], [16, 64, 258, 985, 492, 492]);
-    for (may_grow, millis) in [(false, 100), (true, 19), (true, 1000)] {
-        assert_eq!(thousands(sizes_of_batches(may_grow, millis, 0)).into_iter().max(), Some(16));
+fn all_waiting_records_share_a_batch_at_any_latency() {
+    for millis in [0, 2, 100] {
+        for codec in ["none", "lz4"] {
+            let bench = with_default_batches(&[("compression.type", codec)]);
+            assert_eq!(batch_sizes(bench, &Responses { millis, ..Responses::default() }), [16, 64, 258, 985, 985, 721]);
+        }
+    }
+}
+
+#[test]
+fn an_explicit_batch_size_is_kept() {
+    let bench = Bench::new(&[("batch.size", "16384")]);
+    assert_eq!(batch_sizes(bench, &Responses::default()).into_iter().max(), Some(16));
+}
+
+#[test]
+fn a_slow_link_or_a_quota_keeps_batches_small() {
+    let slow = Responses { millis: 2000, ..Responses::default() };
+    let throttled = Responses { throttle_time_ms: 2000, ..Responses::default() };
+    for responses in [slow, throttled] {
+        assert_eq!(batch_sizes(with_default_batches(&[]), &responses).into_iter().max(), Some(16));
     }
 }
 
 #[test]
 fn batches_stay_smaller_after_one_was_too_large() {
-    let sizes = sizes_of_batches(true, 100, 3);
+    let sizes = batch_sizes(with_default_batches(&[]), &Responses { too_large: 3, ..Responses::default() });
     assert!(sizes[5..].iter().all(|size| *size <= sizes[2] / 2), "{sizes:?}");
 }
 
@@ -467,21 +504,60 @@ fn invalid_records_and_faults_cause_no_loss_duplication_or_reordering() {
     }
 }
 
-#[test]
-fn busy_partition_batches_grow_unless_batch_size_is_set() {
-    for (may_grow, expected) in [(true, 119), (false, 16)] {
-        let mut bench = Bench::new(&[("batch.size", "16384"), ("linger.ms", "5")]);
-        bench.partitions.config.may_grow_batches = may_grow;
-        let mut largest = 0;
-        for number in 0..1500 {
-            bench.send(&format!("{number:1000}"));
-            for sent in bench.all() {
-                largest = largest.max(sent[0].sealed.bytes.len());
-                bench.answer(sent, Ok(0));
-            }
+/// Sends `per_milli` records of 10 kB in each of 100 ms, to a broker that responds after 2 ms. Returns the number of
+/// requests, and the longest time from a record's `send` to its acknowledgement.
+fn stream_at_two_millis(mut bench: Bench, per_milli: usize) -> (usize, Duration) {
+    let value = "x".repeat(10_000);
+    let mut in_flight = std::collections::VecDeque::<Vec<InFlightBatch>>::new();
+    let mut requests = 0;
+    let mut written = 0;
+    let mut max_latency = Duration::ZERO;
+    for milli in 0..120 {
+        for _ in 0..if milli < 100 { per_milli } else { 0 } {
+            bench.send(&value);
         }
-        assert_eq!(largest / 1000, expected);
+        let now = bench.now();
+        while let Some(sent) = in_flight.pop_front_if(|sent| now >= sent[0].sent_at + Duration::from_millis(2)) {
+            max_latency = max_latency.max(now - sent[0].sealed.created_at);
+            let base_offset = written;
+            written += i64::from(sent[0].sealed.record_count);
+            bench.answer(sent, Ok(base_offset));
+        }
+
+        let sent = bench.all();
+        requests += sent.len();
+        in_flight.extend(sent);
+        bench.advance_ms(1);
     }
+    assert_eq!(written, 100 * per_milli as i64);
+    (requests, max_latency)
+}
+
+#[test]
+fn large_records_at_two_milliseconds_need_few_requests() {
+    // 50 MB need at least 51 batches. The others are sent while the limit is still growing.
+    let (requests, _) = stream_at_two_millis(with_default_batches(&[]), 50);
+    assert!(requests <= 62, "{requests}");
+}
+
+#[test]
+fn a_batch_below_the_limit_is_sent_after_the_linger_time() {
+    let (_, max_latency) = stream_at_two_millis(with_default_batches(&[]), 1);
+    assert_eq!(max_latency, Duration::from_millis(5 + 2));
+}
+
+#[test]
+fn a_growing_batch_stays_within_the_buffer_and_is_sent_when_it_is_full() {
+    let mut bench = with_default_batches(&[("buffer.memory", "100000"), ("linger.ms", "1000")]);
+    bench.send("first");
+    let queue = bench.accumulator.take_ready_queues().remove(0);
+    queue.size_limit.store(1_000_000, Ordering::Relaxed);
+
+    let value = [0; 1000];
+    let record = ProducerRecord { topic: "t", value: Some(&value), ..ProducerRecord::default() };
+    let accepted = std::iter::from_fn(|| bench.accumulator.append(&record, || None).ok()).count();
+    assert!((50..100).contains(&accepted), "{accepted}");
+    assert!(bench.accumulator.is_flush_in_progress());
 }
 
 #[test]
