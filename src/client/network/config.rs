@@ -364,6 +364,8 @@ pub struct ConsumerConfig {
     pub fetch_max_bytes: i32,
     /// `max.partition.fetch.bytes`
     pub max_partition_fetch_bytes: i32,
+    /// Whether the application has set `max.partition.fetch.bytes`. Otherwise, a consumer of few partitions fetches more.
+    pub is_partition_fetch_size_explicit: bool,
     /// Whether `isolation.level` is `read_committed`.
     pub read_committed: bool,
     /// `check.crcs`
@@ -428,6 +430,7 @@ impl ConsumerConfig {
             fetch_max_wait: ms(values.get(consumer::FETCH_MAX_WAIT_MS)),
             fetch_max_bytes: values.get(consumer::FETCH_MAX_BYTES) as i32,
             max_partition_fetch_bytes: values.get(consumer::MAX_PARTITION_FETCH_BYTES) as i32,
+            is_partition_fetch_size_explicit: values.is_set(consumer::MAX_PARTITION_FETCH_BYTES),
             read_committed: values.get(consumer::ISOLATION_LEVEL) == "read_committed",
             check_crcs: values.get(consumer::CHECK_CRCS),
             rack: values.get(consumer::CLIENT_RACK),

@@ -24,10 +24,11 @@ use strandline_protocol::{ApiKey, ErrorCode};
 use tokio::sync::Notify;
 
 use super::batch::{FetchDecodeOptions, FetchedPartition};
-use super::fetch_size::FetchSizeEstimate;
+use super::fetch_size;
 use super::metrics::ConsumerMetrics;
 use super::session::{FetchSession, FetchSessionRequest, PartitionFetchParams, Watermarks};
 use super::subscription::{Assignment, PreferredReplica};
+use crate::link_estimate::LinkEstimate;
 use crate::{ClientError, Result};
 
 /// The first version of Fetch that identifies topics by id.
@@ -48,7 +49,7 @@ pub(super) struct Fetcher {
     pub(super) caller_wakeup: Arc<Notify>,
     pub(super) metrics: Arc<ConsumerMetrics>,
     sessions: Arc<Mutex<HashMap<NodeId, FetchSession>>>,
-    size_estimates: Arc<Mutex<HashMap<NodeId, FetchSizeEstimate>>>,
+    link_estimates: Arc<Mutex<HashMap<NodeId, LinkEstimate>>>,
     busy_brokers: Arc<Mutex<HashSet<NodeId>>>,
     is_refreshing: Arc<AtomicBool>,
 }
@@ -87,7 +88,7 @@ impl Fetcher {
             caller_wakeup,
             metrics,
             sessions,
-            size_estimates: Arc::default(),
+            link_estimates: Arc::default(),
             busy_brokers,
             is_refreshing,
         }
@@ -149,6 +150,7 @@ impl Fetcher {
         let prefetch_budget = usize::try_from(self.config.fetch_max_bytes).unwrap_or(0).max(MIN_PREFETCH_BYTES);
 
         let mut assignment = self.assignment.lock();
+        let max_bytes = fetch_size::partition_limit(&self.config, assignment.iter().count());
         let mut recreated = Vec::new();
         for partition in assignment.iter_mut() {
             if now < partition.not_before {
@@ -189,7 +191,12 @@ impl Fetcher {
             requests.entry(node).or_default().push(PartitionFetchRequest {
                 name: name.clone(),
                 seek_generation: partition.seek_generation,
-                params: PartitionFetchParams { topic_id, fetch_offset: partition.fetch_offset, leader_epoch },
+                params: PartitionFetchParams {
+                    topic_id,
+                    fetch_offset: partition.fetch_offset,
+                    leader_epoch,
+                    max_bytes,
+                },
                 is_from_leader: preferred.is_none(),
             });
         }
@@ -278,12 +285,7 @@ impl Fetcher {
         let wanted =
             requested.iter().map(|requested| (TopicPartition::clone(&requested.name), requested.params)).collect();
         let session_request = self.sessions.lock().entry(node).or_default().next_request(wanted);
-        let max_bytes = self
-            .size_estimates
-            .lock()
-            .entry(node)
-            .or_default()
-            .limit(self.config.fetch_min_bytes, self.config.fetch_max_bytes);
+        let max_bytes = fetch_size::response_limit(&self.config, self.link_estimates.lock().entry(node).or_default());
         let request = self.build_request(session_request, max_bytes);
         // The broker may hold the request for up to `fetch.max.wait.ms`.
         let timeout = self.network.config().request_timeout + self.config.fetch_max_wait;
@@ -292,7 +294,7 @@ impl Fetcher {
 
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let bytes = partitions.filter_map(|partition| partition.records.as_ref()).map(|records| records.len()).sum();
-        self.size_estimates.lock().entry(node).or_default().record_response(bytes, self.now().saturating_sub(sent_at));
+        self.link_estimates.lock().entry(node).or_default().record_transfer(bytes, self.now().saturating_sub(sent_at));
         self.metrics.record_fetch(sent_at, response.throttle_time_ms);
         self.sessions.lock().entry(node).or_default().on_response(response.error_code, response.session_id);
 
@@ -314,7 +316,7 @@ impl Fetcher {
                 partition: name.partition,
                 current_leader_epoch: params.leader_epoch,
                 fetch_offset: params.fetch_offset,
-                partition_max_bytes: self.config.max_partition_fetch_bytes,
+                partition_max_bytes: params.max_bytes,
                 ..FetchPartition::default()
             });
         }

@@ -11,6 +11,7 @@ pub(super) struct PartitionFetchParams {
     pub(super) topic_id: Uuid,
     pub(super) fetch_offset: Offset,
     pub(super) leader_epoch: LeaderEpoch,
+    pub(super) max_bytes: i32,
 }
 
 /// The session fields of a fetch request.
@@ -115,7 +116,12 @@ mod tests {
     use super::*;
 
     fn wanted(partitions: &[(i32, Offset)]) -> HashMap<TopicPartition, PartitionFetchParams> {
-        let params = |fetch_offset| PartitionFetchParams { topic_id: Uuid([7; 16]), fetch_offset, leader_epoch: 1 };
+        let params = |fetch_offset| PartitionFetchParams {
+            topic_id: Uuid([7; 16]),
+            fetch_offset,
+            leader_epoch: 1,
+            max_bytes: 1,
+        };
         partitions
             .iter()
             .map(|(partition, fetch_offset)| (TopicPartition::new("t", *partition), params(*fetch_offset)))
