@@ -65,7 +65,12 @@ impl FetchBatchesRequest {
         let max_bytes = usize::try_from(self.max_bytes).unwrap_or(0);
         let fetch = LeaderFetch {
             leader,
-            partitions: &[PartitionFetch { partition: self.partition.clone(), offset: self.offset, max_bytes }],
+            partitions: &[PartitionFetch {
+                partition: self.partition.clone(),
+                offset: self.offset,
+                max_bytes,
+                end_offset: None,
+            }],
             read_committed: self.read_committed,
             check_crcs: self.check_crcs,
             timeout: network.config().request_timeout,

@@ -24,6 +24,8 @@ pub(crate) struct PartitionFetch {
     pub(crate) partition: TopicPartition,
     pub(crate) offset: Offset,
     pub(crate) max_bytes: usize,
+    /// The end of the wanted offsets, if the reader accepts an excerpt of a large batch.
+    pub(crate) end_offset: Option<Offset>,
 }
 
 /// The result of a fetch for one partition.
@@ -35,6 +37,8 @@ pub struct FetchedBatches {
     pub aborted: Vec<(ProducerId, Offset)>,
     /// The end of the readable records: the high watermark, or for committed reads the last stable offset.
     pub end: Offset,
+    /// Whether `batches` is an excerpt of a stored batch.
+    pub is_excerpt: bool,
 }
 
 /// A request for distinct partitions.
@@ -122,6 +126,7 @@ impl LeaderFetch<'_> {
                 current_leader_epoch: view.leader(name, fetch.partition.partition).map_or(-1, |(_, epoch)| epoch),
                 fetch_offset: fetch.offset,
                 partition_max_bytes: limit(fetch.max_bytes),
+                end_offset: fetch.end_offset.unwrap_or(-1),
                 ..FetchPartition::default()
             };
             match topics.iter_mut().rfind(|topic| &*topic.topic == name) {
@@ -173,6 +178,7 @@ impl LeaderFetch<'_> {
             batches: bytes.slice(..complete_bytes),
             aborted: aborted.iter().map(|txn| (txn.producer_id, txn.first_offset)).collect(),
             end: if self.read_committed { data.last_stable_offset } else { data.high_watermark },
+            is_excerpt: data.is_excerpt,
         })
     }
 

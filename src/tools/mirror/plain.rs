@@ -74,8 +74,11 @@ pub(super) fn convert(
 
         let is_aborted = batch.is_transactional() && aborted_producers.contains(&batch.producer_id());
         if !batch.is_control() && !is_aborted && batch.record_count() > 0 {
-            let trimmed =
-                if batch.base_offset() < from { Some(batch.starting_at(from, MAX_DECOMPRESSED_BYTES)?) } else { None };
+            let trimmed = if batch.base_offset() < from {
+                Some(batch.within(from..batch.next_offset(), MAX_DECOMPRESSED_BYTES)?)
+            } else {
+                None
+            };
             let kept = trimmed.as_deref().map_or(Ok(batch), Batch::parse)?;
             kept.write_without_producer(&mut converted.batches);
             converted.records += u64::from(kept.record_count().unsigned_abs());

@@ -4,6 +4,8 @@
 //! are unchanged, because they describe the original batch. If there is a delete horizon, it replaces the base
 //! timestamp, and the timestamp deltas are relative to it.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use strandline_common::ids::{Offset, Timestamp};
 
@@ -12,7 +14,7 @@ use super::batch::{
     LENGTH_AT, LOG_OVERHEAD, MAX_TIMESTAMP_AT, TimestampType, put, seal,
 };
 use super::builder::push_varint;
-use super::compression::Compression;
+use super::compression::{Codec, Compression};
 use super::error::BatchError;
 use super::records::{Headers, RecordView};
 use super::varint::{MAX_VARINT, MAX_VARLONG, varint_len, varlong_len, write_varint, write_varlong};
@@ -61,14 +63,35 @@ impl Batch<'_> {
         if count == 0 {
             return Ok(None);
         }
-        self.with_records(&kept, count, max_timestamp, base_timestamp, delete_horizon).map(Some)
+        self.with_records(&kept, self.codec()?, count, max_timestamp, base_timestamp, delete_horizon).map(Some)
     }
 
-    /// Returns a copy that starts at offset `first`, dropping the earlier records. `first` must be within this batch.
+    /// Returns a copy that covers exactly `offsets`, which must be a nonempty range within this batch.
     ///
     /// # Errors
     /// Any [`BatchError`] from reading the records.
-    pub fn starting_at(&self, first: Offset, limit: usize) -> Result<Bytes, BatchError> {
+    pub fn within(&self, offsets: Range<Offset>, limit: usize) -> Result<Bytes, BatchError> {
+        self.narrowed(offsets, self.codec()?, limit, |_| true)
+    }
+
+    /// Returns an uncompressed copy with only the records at `offsets`, which must be ascending and within this batch.
+    /// The copy covers the offsets from the first to the last of them.
+    ///
+    /// # Errors
+    /// Any [`BatchError`] from reading the records.
+    pub fn uncompressed_selection(&self, offsets: &[Offset], limit: usize) -> Result<Bytes, BatchError> {
+        let (Some(first), Some(last)) = (offsets.first(), offsets.last()) else { return Ok(self.emptied()) };
+        self.narrowed(*first..last + 1, Codec::None, limit, |offset| offsets.binary_search(&offset).is_ok())
+    }
+
+    /// Returns a copy that covers exactly `offsets`, and contains those of their records that `keep` accepts.
+    fn narrowed(
+        &self,
+        offsets: Range<Offset>,
+        codec: Codec,
+        limit: usize,
+        keep: impl Fn(Offset) -> bool,
+    ) -> Result<Bytes, BatchError> {
         let body = self.body(limit)?;
 
         let mut kept = Vec::new();
@@ -76,21 +99,24 @@ impl Batch<'_> {
         let mut max_timestamp = -1;
         for record in body.iter() {
             let record = record?;
-            if record.offset >= first {
+            if record.offset >= offsets.end {
+                break;
+            }
+            if record.offset >= offsets.start && keep(record.offset) {
                 count += 1;
                 max_timestamp = record.timestamp.max(max_timestamp);
-                write_record(&mut kept, &record, first, self.base_timestamp());
+                write_record(&mut kept, &record, offsets.start, self.base_timestamp());
             }
         }
 
         let rebuilt = match count {
             0 => self.emptied(),
-            _ => self.with_records(&kept, count, max_timestamp, self.base_timestamp(), None)?,
+            _ => self.with_records(&kept, codec, count, max_timestamp, self.base_timestamp(), None)?,
         };
 
         let mut copy = Vec::from(rebuilt);
-        let last_offset_delta = (self.last_offset() - first) as i32;
-        put(&mut copy, 0, &first.to_be_bytes());
+        let last_offset_delta = (offsets.end - 1 - offsets.start) as i32;
+        put(&mut copy, 0, &offsets.start.to_be_bytes());
         put(&mut copy, LAST_DELTA_AT, &last_offset_delta.to_be_bytes());
         seal(&mut copy);
         Ok(Bytes::from(copy))
@@ -123,19 +149,19 @@ impl Batch<'_> {
             count += 1;
         }
 
-        Ok(self.with_records(&replaced, count, self.max_timestamp(), self.base_timestamp(), None)?)
+        Ok(self.with_records(&replaced, self.codec()?, count, self.max_timestamp(), self.base_timestamp(), None)?)
     }
 
-    /// Returns a copy whose body is the encoded records `records`, compressed with this batch's codec.
+    /// Returns a copy whose body is the encoded records `records`, compressed with `codec`.
     fn with_records(
         &self,
         records: &[u8],
+        codec: Codec,
         count: i32,
         max_timestamp: Timestamp,
         base_timestamp: Timestamp,
         delete_horizon: Option<Timestamp>,
     ) -> Result<Bytes, BatchError> {
-        let codec = self.codec()?;
         let mut copy = Vec::with_capacity(HEADER_LEN + records.len());
         copy.extend_from_slice(&self.as_bytes()[..HEADER_LEN]);
         Compression::new(codec).compress(records, &mut copy).map_err(|cause| BatchError::Compression {
@@ -152,10 +178,11 @@ impl Batch<'_> {
         if self.timestamp_type() == TimestampType::CreateTime {
             put(&mut copy, MAX_TIMESTAMP_AT, &max_timestamp.to_be_bytes());
         }
+        let mut attributes = self.attributes() & !CODEC_BITS | i16::from(codec.id());
         if delete_horizon.is_some() {
-            let attributes = self.attributes() | DELETE_HORIZON_BIT;
-            put(&mut copy, ATTRIBUTES_AT, &attributes.to_be_bytes());
+            attributes |= DELETE_HORIZON_BIT;
         }
+        put(&mut copy, ATTRIBUTES_AT, &attributes.to_be_bytes());
 
         seal(&mut copy);
         Ok(Bytes::from(copy))
@@ -225,7 +252,7 @@ impl RecordKeyValueHeaders {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{BatchBuilder, BatchOptions, Codec, Header};
+    use super::super::{BatchBuilder, BatchOptions, Header};
     use super::*;
 
     #[test]
@@ -250,6 +277,17 @@ mod tests {
                 assert_eq!(kept, [all[1].clone(), all[3].clone()]);
                 assert_eq!((some.base_offset(), some.last_offset(), some.record_count()), (40, 44, 2));
                 assert_eq!((some.max_timestamp(), some.delete_horizon()), (1021, horizon));
+            }
+            for (copy, expected_codec, expected) in [
+                (batch.within(41..44, 1000), codec, &[1, 2, 3][..]),
+                (batch.uncompressed_selection(&[41, 43], 1000), Codec::None, &[1, 3]),
+            ] {
+                let copy = copy.unwrap();
+                let copy = Batch::parse(&copy).unwrap();
+                copy.verify_crc().unwrap();
+                let kept: Vec<_> = copy.body(1000).unwrap().iter().map(|r| format!("{:?}", r.unwrap())).collect();
+                assert!(kept.iter().eq(expected.iter().map(|index| &all[*index])));
+                assert_eq!((copy.base_offset(), copy.last_offset(), copy.codec().unwrap()), (41, 43, expected_codec));
             }
             assert_eq!(batch.retaining(1000, None, |_| false).unwrap(), None);
             assert_eq!(batch.replacing(1000, Ok::<_, BatchError>).unwrap(), whole);

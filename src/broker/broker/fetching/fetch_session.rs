@@ -68,6 +68,8 @@ pub(crate) struct PartitionFetchTarget {
     pub(crate) fetch_offset: Offset,
     pub(crate) last_fetched_epoch: LeaderEpoch,
     pub(crate) max_bytes: i32,
+    /// The end of the offsets that a consumer needs, if it accepts an excerpt of a large batch.
+    pub(crate) end_offset: Option<Offset>,
     /// The follower's log start offset, or -1 for a consumer.
     pub(crate) log_start_offset: Offset,
     /// The follower's high watermark, or `Offset::MAX` if the request does not include it.
@@ -406,6 +408,7 @@ mod tests {
             fetch_offset,
             last_fetched_epoch: -1,
             max_bytes: 100,
+            end_offset: None,
             log_start_offset: -1,
             high_watermark: Offset::MAX,
             last_sent: None,

@@ -372,6 +372,7 @@ mod tests {
                 fetch_offset: offset,
                 last_fetched_epoch: -1,
                 max_bytes: 100,
+                end_offset: None,
                 log_start_offset: 0,
                 high_watermark: 0,
                 last_sent: None,

@@ -21,6 +21,8 @@
 //!   order       a fetch reads only after the earlier fetches on its connection have their responses
 //!   first batch is sent even if it exceeds every limit, because otherwise the reader would be stuck
 //!   limits      max.bytes for the response and partition max.bytes for each partition, both at batch boundaries
+//!   excerpts    a consumer that sends the end of the offsets that it needs, and does not set min.bytes, may get only
+//!               those records of a large batch: `excerpt.rs`
 //!   epochs      FENCED_LEADER_EPOCH / UNKNOWN_LEADER_EPOCH if the client's epoch is behind / ahead of the leader's
 //!   diverging   if a client sends the epoch of its last record and must truncate, it gets that epoch's end offset
 //!   tiered      records that exist only in the object store are read from it, for all partitions concurrently. If
@@ -52,7 +54,7 @@ use strandline_protocol::acl::Operation;
 use strandline_protocol::messages::fetch::{
     EpochEndOffset, FetchRequest, FetchResponse, FetchableTopicResponse, LeaderIdAndEpoch, PartitionData,
 };
-use strandline_replica::{FetchRequestReplicaState, Partition, PartitionReadParams, PartitionWaiter};
+use strandline_replica::{FetchRequestReplicaState, FetchResult, Partition, PartitionReadParams, PartitionWaiter};
 
 use self::partition_response::aborted_transactions;
 pub(super) use self::partition_response::{add_leader_hint, partition_data, refuse, response_offsets};
@@ -60,6 +62,7 @@ use self::targets::{fetch_targets, forgotten_partitions};
 use super::{ApiHandlerOutcome, RequestContext, fetch_replica, stale_leader};
 use crate::access::authorizer::AuthorizerResource;
 use crate::access::client_quotas::ClientQuotaLimit;
+use crate::fetching::excerpt::{self, MAX_EXCERPTS_PER_FETCH};
 use crate::fetching::fetch_session::{FetchContext, FetchSessions, FetchTopicKey, PartitionFetchTarget};
 use crate::fetching::long_poll::{self, DelayedFetch, DelayedFetchProgress};
 use crate::fetching::throttling::FetchThrottle;
@@ -148,6 +151,8 @@ pub(super) async fn handle(
         client_rack: (!request.rack_id.is_empty()).then_some(&*request.rack_id),
         now: clock.monotonic(),
         skips_remote: false,
+        // A long poll for more bytes would build the excerpts again after every append.
+        allows_excerpts: !is_follower && request.min_bytes <= 1,
     };
 
     let mut fetch = ConsumerFetch::start(read_params, &fetch_context, found);
@@ -418,6 +423,7 @@ struct FetchReadParams<'a> {
     now: Duration,
     /// Whether reads from the object store have already been started.
     skips_remote: bool,
+    allows_excerpts: bool,
 }
 
 /// The result of one pass over all partitions.
@@ -429,6 +435,8 @@ struct FetchReadResults {
     /// Whether a follower needs a new high watermark or log start offset.
     has_updates: bool,
     throttling: FetchThrottle,
+    /// The number of large batches that were read for a possible excerpt.
+    excerpt_reads: usize,
     /// The partitions whose records are in the object store, with their indexes in `partitions`.
     remote_fetches: Vec<(usize, RemoteFetch)>,
 }
@@ -475,6 +483,7 @@ impl FetchReadParams<'_> {
             is_due: false,
             has_updates: false,
             throttling: FetchThrottle::default(),
+            excerpt_reads: 0,
             remote_fetches: Vec::new(),
         };
 
@@ -525,9 +534,12 @@ impl FetchReadParams<'_> {
             params
         };
 
-        let fetched = match self.requester {
-            FetchRequester::Consumer { may_read_from_follower: false } => partition.fetch(params),
+        let read_as_consumer = |params| match self.requester {
             FetchRequester::Consumer { may_read_from_follower: true } => partition.fetch_nearby(params),
+            _ => partition.fetch(params),
+        };
+        let mut fetched = match self.requester {
+            FetchRequester::Consumer { .. } => read_as_consumer(params),
             // The first read of this request has already recorded the follower's position.
             FetchRequester::Replica { node, is_position_recorded: true, .. } => {
                 partition.fetch_again_as_replica(node, params)
@@ -539,8 +551,24 @@ impl FetchReadParams<'_> {
             }
         };
 
-        let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
         let has_capacity = params.min_one || params.max_bytes > 0;
+        let mut is_excerpt = false;
+        if let Some(end_offset) = target.end_offset
+            && self.allows_excerpts
+            && has_capacity
+            && read.excerpt_reads < MAX_EXCERPTS_PER_FETCH
+            && let Ok(first_batch) = read_as_consumer(PartitionReadParams { max_bytes: 0, min_one: true, ..params })
+        {
+            read.excerpt_reads += usize::from(first_batch.records.len() >= excerpt::MIN_BATCH_BYTES);
+            if let Some(records) =
+                excerpt::of_first_batch(&first_batch.records, params.offset..end_offset, params.max_bytes)
+            {
+                is_excerpt = true;
+                fetched = Ok(FetchResult { records, ..first_batch });
+            }
+        }
+
+        let has_more = fetched.as_ref().is_ok_and(|fetched| fetched.has_more);
         let is_remote = fetched.as_ref().is_ok_and(|fetched| fetched.is_remote);
         if is_remote && preferred_replica.is_none() && has_capacity && !self.skips_remote {
             read.is_due = true;
@@ -559,6 +587,7 @@ impl FetchReadParams<'_> {
         };
         let mut data = partition_data(target, fetched);
         data.aborted_transactions = aborted;
+        data.is_excerpt = is_excerpt;
 
         let withheld = match self.requester {
             FetchRequester::Replica { node, .. } => read.throttling.withhold_if_over_quota(

@@ -102,6 +102,7 @@ async fn find_listed_partitions(partitions: &LocalPartitions, request: &FetchReq
                 fetch_offset: partition.fetch_offset,
                 last_fetched_epoch: partition.last_fetched_epoch,
                 max_bytes: partition.partition_max_bytes,
+                end_offset: None,
                 log_start_offset: partition.log_start_offset,
                 high_watermark: partition.high_watermark,
                 last_sent: None,

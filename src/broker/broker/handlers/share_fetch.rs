@@ -7,7 +7,8 @@
 //!   sessions     see `broker/shares/sessions.rs`. SHARE_SESSION_LIMIT_REACHED is returned only after max.wait
 //!   renewal      a lock renewal must set all limits to zero (otherwise INVALID_REQUEST), and gets no records
 //!   wait         until a record is available to the member, for at most max.wait; not at all if min.bytes is 0
-//!   records      whole log batches are returned, but the member acquires only the offsets in `AcquiredRecords`
+//!   records      whole log batches are returned, but the member acquires only the offsets in `AcquiredRecords`. If
+//!                those are a small part of one large batch, only that part is returned
 //!   permissions  Read on the group and on each topic
 //!   quotas       a member over its `consumer_byte_rate` acquires nothing, and is throttled
 //!   epoch 0      opens a session; the response lists each of the session's partitions

@@ -87,12 +87,12 @@ impl SharePartitionManager {
                 return deliveries;
             }
 
-            let is_first_wait = queued.queues.is_empty();
+            let has_joined_queues = queued.queues.is_empty() && !leaders.is_empty();
             for leader in &leaders {
                 leader.enqueue_waiter(&queued.waiter);
             }
             queued.queues = leaders;
-            if is_first_wait {
+            if has_joined_queues {
                 // A record may have arrived before the fetch joined the queues.
                 continue;
             }

@@ -34,6 +34,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::SharePartitionManager;
 use crate::coordinators::LoadedShareState;
+use crate::fetching::excerpt;
 use crate::tiered::{RemoteFetch, RemoteRecords, RemoteSegments};
 
 /// The maximum number of attempts per share coordinator request before members get an error.
@@ -83,9 +84,23 @@ pub(crate) struct RemoteRecordReader {
 /// Records that are locked for a member.
 #[derive(Debug)]
 pub(crate) struct AcquiredBatches {
-    /// Whole log batches, which may also contain records not acquired by this member.
+    /// Batches that may also contain records not acquired by this member.
     pub(crate) records: Bytes,
     pub(crate) ranges: Vec<AcquiredOffsetRange>,
+}
+
+impl AcquiredBatches {
+    /// Replaces a single large batch, of which few records were acquired, with an excerpt.
+    fn shortened(self) -> AcquiredBatches {
+        let (Some(first), Some(last)) = (self.ranges.first(), self.ranges.last()) else { return self };
+        if batches(&self.records).nth(1).is_some() {
+            return self;
+        }
+        match excerpt::of_first_batch(&self.records, first.first..last.last + 1, usize::MAX) {
+            Some(records) => AcquiredBatches { records, ..self },
+            None => self,
+        }
+    }
 }
 
 impl SharePartitionLeader {
@@ -280,7 +295,9 @@ impl SharePartitionLeader {
         if state.machine.next_deadline() != previous_deadline {
             self.deadline.notify_one();
         }
-        Ok(acquired)
+        // Building an excerpt may decompress a batch, so other members must not wait for it.
+        drop(state);
+        Ok(acquired.map(AcquiredBatches::shortened))
     }
 
     /// Reloads the group's configs if they have changed.

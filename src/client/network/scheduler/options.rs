@@ -89,4 +89,6 @@ pub struct FetchedChunk {
     pub aborted: Vec<(ProducerId, Offset)>,
     /// The offset at which the range continues. The range is complete if this is at or after its end.
     pub next_offset: Offset,
+    /// Whether `batches` is an excerpt of a stored batch, which a Strandline broker sends if little of it is needed.
+    pub is_excerpt: bool,
 }

@@ -26,6 +26,9 @@ const MAX_RETRY_BYTES: usize = 2 << 20;
 /// How many ranges beyond the window are searched for idle leaders. This bounds the cost of a plan.
 const MAX_RANGES_BEYOND_WINDOW: usize = 1000;
 
+/// The largest estimated size of a fetch that accepts an excerpt. The rest of a longer range would cost a round trip.
+const MAX_EXCERPT_BYTES: usize = 512 << 10;
+
 /// Returns the leader of a partition, if it is known.
 type LeaderLookup<'a> = &'a dyn Fn(&TopicPartition) -> Option<NodeId>;
 
@@ -95,6 +98,8 @@ struct FetchSize {
     min: usize,
     /// The limit to request.
     max: usize,
+    /// The number of wanted offsets, if they are few enough for an excerpt of a large batch.
+    excerpt_offsets: Option<u64>,
 }
 
 /// How much to fetch beyond what has been delivered.
@@ -255,7 +260,7 @@ impl FetchPlanner {
                 return index + 1;
             }
             let leader = leader_of(&state.range.partition);
-            self.assign(requests, leader, index, size.max);
+            self.assign(requests, leader, index, &size);
         }
         self.ranges.len()
     }
@@ -303,7 +308,7 @@ impl FetchPlanner {
             if fits && !state.is_in_flight() && !self.may_arrive_with_previous(index) {
                 bytes_left -= max_bytes;
                 self.max_held_bytes = MAX_WINDOW + MAX_BEYOND_WINDOW;
-                self.assign(requests, Some(leader), index, max_bytes);
+                self.assign(requests, Some(leader), index, &FetchSize { max: max_bytes, ..size });
             }
         }
     }
@@ -326,7 +331,12 @@ impl FetchPlanner {
         let slack = if sizes.is_empty() { 0 } else { sizes.batch_bytes() };
         let remaining = estimate.min(state.range.byte_limit.saturating_add(slack));
         let min = sizes.batch_bytes().max(state.min_bytes);
-        FetchSize { remaining, min, max: remaining.min(estimates.window / 2).max(min) }
+        let max = remaining.min(estimates.window / 2).max(min);
+
+        // A byte limit may end the range before its last offset.
+        let wanted_offsets = offsets.min(sizes.offsets_in(state.range.byte_limit.saturating_add(slack)));
+        let is_short = wanted_offsets > 0 && remaining <= MAX_EXCERPT_BYTES;
+        FetchSize { remaining, min, max, excerpt_offsets: is_short.then_some(wanted_offsets) }
     }
 
     /// Returns how far ahead of the reader to fetch, based on its expected demand.
@@ -358,7 +368,8 @@ impl FetchPlanner {
     }
 
     /// Adds a range to a request for its leader, unless that leader has too many requests in flight.
-    fn assign(&mut self, requests: &mut Vec<PlannedRequest>, leader: Option<NodeId>, index: usize, max_bytes: usize) {
+    fn assign(&mut self, requests: &mut Vec<PlannedRequest>, leader: Option<NodeId>, index: usize, size: &FetchSize) {
+        let max_bytes = size.max;
         let state = &mut self.ranges[index];
         let partition = &state.range.partition;
         let has_room = |request: &PlannedRequest| {
@@ -377,7 +388,9 @@ impl FetchPlanner {
         }
 
         let request = &mut requests[position];
-        request.partitions.push(PartitionFetch { partition: partition.clone(), offset: state.fetch_offset, max_bytes });
+        let offset = state.fetch_offset;
+        let end_offset = size.excerpt_offsets.map(|offsets| offset.saturating_add_unsigned(offsets));
+        request.partitions.push(PartitionFetch { partition: partition.clone(), offset, max_bytes, end_offset });
         request.range_indexes.push(index);
         request.bytes += max_bytes;
         request.failures = request.failures.max(state.failures);
@@ -514,7 +527,11 @@ fn chunk_before(fetched: &FetchedBatches, end: Offset) -> CountedChunk {
         record_count += u64::try_from(batch.record_count()).unwrap_or(0);
         next_offset = batch.next_offset();
     }
-    let chunk =
-        FetchedChunk { batches: fetched.batches.slice(..length), aborted: fetched.aborted.clone(), next_offset };
+    let chunk = FetchedChunk {
+        batches: fetched.batches.slice(..length),
+        aborted: fetched.aborted.clone(),
+        next_offset,
+        is_excerpt: fetched.is_excerpt,
+    };
     CountedChunk { chunk, record_count }
 }

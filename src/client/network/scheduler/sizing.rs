@@ -63,10 +63,17 @@ impl BatchSizes {
         self.scaled(offsets, self.records)
     }
 
+    /// Estimates how many offsets occupy `bytes`, rounded up.
+    pub(super) fn offsets_in(&self, bytes: usize) -> u64 {
+        (bytes as f64 / self.unit_bytes(self.offsets)).ceil() as u64
+    }
+
+    fn unit_bytes(&self, observed: u64) -> f64 {
+        if self.is_empty() { INITIAL_OFFSET_BYTES } else { self.bytes as f64 / observed.max(1) as f64 }
+    }
+
     fn scaled(&self, wanted: u64, observed: u64) -> usize {
-        let unit_bytes =
-            if self.is_empty() { INITIAL_OFFSET_BYTES } else { self.bytes as f64 / observed.max(1) as f64 };
-        let bytes = (wanted as f64 * unit_bytes) as usize;
+        let bytes = (wanted as f64 * self.unit_bytes(observed)) as usize;
         bytes.saturating_add((bytes / 8).min(2 * self.batch_bytes()))
     }
 }

@@ -54,7 +54,7 @@ impl Log {
                 bytes.extend_from_slice(batch);
                 is_empty = false;
             }
-            results.push(Ok(FetchedBatches { batches: bytes.into(), aborted: Vec::new(), end: self.end }));
+            results.push(Ok(FetchedBatches { batches: bytes.into(), end: self.end, ..FetchedBatches::default() }));
         }
         RequestOutcome { request, results, latency: LATENCY, lost_time: LATENCY }
     }

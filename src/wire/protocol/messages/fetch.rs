@@ -79,6 +79,9 @@ message! {
         partition_max_bytes: i32,
         replica_directory_id: Uuid [17+] tag 0 ignorable,
         high_watermark: i64        [18+] tag 1 ignorable = i64::MAX,
+        /// Strandline extension: the client needs only the records before this offset, so it accepts an excerpt of a
+        /// large batch. -1 asks for whole batches.
+        end_offset: i64            [12+] tag 10000 ignorable = -1,
     }
 
     /// Partitions to remove from the session.
@@ -120,6 +123,8 @@ message! {
         snapshot_id: SnapshotId          [12+] tag 2,
         /// Strandline extension: if the log is corrupt, names the damaged file and explains how to recover.
         error_message: Option<Str>       [12+] tag 10000 ignorable,
+        /// Strandline extension: whether `records` is an excerpt of a stored batch.
+        is_excerpt: bool                 [12+] tag 10001 ignorable,
         /// For `read_committed` consumers: the producer ID and first offset of each aborted transaction to skip.
         aborted_transactions: Option<Vec<AbortedTransaction>>,
         /// The replica that the consumer should fetch from next, or -1 to stay on this broker.

@@ -16,6 +16,7 @@ pub(super) fn fetch_targets(request: &FetchRequest, by_id: bool) -> Vec<Partitio
             fetch_offset: partition.fetch_offset,
             last_fetched_epoch: partition.last_fetched_epoch,
             max_bytes: partition.partition_max_bytes,
+            end_offset: (partition.end_offset >= 0).then_some(partition.end_offset),
             log_start_offset: partition.log_start_offset,
             high_watermark: partition.high_watermark,
             last_sent: None,
