@@ -2818,8 +2818,8 @@ class Producer(_Producers):
     Create one with `Cluster.producer` or `Client.producer`, or connect directly with
     `Producer("host:9092")`.
 
-    Records are batched per partition and sent in the background. A batch is sent when it reaches
-    `batch_size`, or after `linger_ms`. Keys map to the same partitions as in Kafka's Java client.
+    Records are batched per partition and sent in the background. A batch is sent when it is
+    full, or after `linger_ms`. Keys map to the same partitions as in Kafka's Java client.
     Records without a key rotate across partitions, one batch at a time.
 
     Parameters
@@ -5574,7 +5574,6 @@ class Topic(_Scannable):
     def replication_factor(self) -> int:
         """The number of replicas per partition."""
     def _denies_writing(self) -> bool: ...
-    def _sibling(self, name: str) -> Topic: ...
     def _leader_epochs(self) -> list[int]: ...
     def _epoch_ends(self, queries: Sequence[tuple[int, int, int]]) -> dict[int, tuple[int, int]]: ...
     @property
@@ -7588,6 +7587,8 @@ class NativeScan:
         """Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
         return whether compaction may have removed such a record. An open-ended search may read beyond the scan's end.
         """
+    def cleared_offsets(self) -> dict[int, int]:
+        """Return the offset in each partition up to which a pipeline's reset has cleared the topic, if that is known."""
     def format_of_fields(self, reads_all: bool) -> Literal["json", "schema"] | None:
         """Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has
         one of these formats.

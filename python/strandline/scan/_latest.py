@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any
 
 from strandline._strandline import Topic
 from strandline.errors import KafkaError, OffsetOutOfRangeError
-from strandline.scan import _cleared as cleared
 from strandline.scan._progress import Display
 
 if TYPE_CHECKING:
@@ -91,7 +90,7 @@ def expired_starts(topic: Topic | DataDirTopic, records: NativeScan) -> dict[int
     if not starts or not _may_have_retention(topic):
         return {}
 
-    cleared_offsets = cleared.offsets(topic, records) if isinstance(topic, Topic) else {}
+    cleared_offsets = records.cleared_offsets()
     return {partition: start for partition, start in starts.items() if start > cleared_offsets.get(partition, 0)}
 
 

@@ -18,7 +18,7 @@ use strandline_python_runtime::{ProcessLocal, arg, errors, log};
 use strandline_scan::find::{GroupOffsetsByTopic, OFFSETS_TOPIC};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::store::ObjectStoreSource;
-use strandline_scan::store::data_dir::DataDirTopicSource;
+use strandline_scan::store::data_dir::{DataDirTopicSource, unused_partitions};
 use strandline_scan::{LocalLogSource, ScanOptions, ScanSource as _, TopicScan};
 use strandline_snapshot::{is_archive, unpack};
 use strandline_tiered::topics::{RemoteTopicCatalog, is_store};
@@ -152,7 +152,8 @@ pub struct DataDir {
 /// Returns the number of partitions of each topic in the data directory.
 fn topics(dir: &ReadOnlyDataDir) -> PyResult<BTreeMap<String, usize>> {
     let mut topics = BTreeMap::new();
-    for partition in dir.partitions().map_err(errors::storage)? {
+    let unused = unused_partitions(dir).map_err(errors::storage)?;
+    for partition in dir.partitions().map_err(errors::storage)?.into_iter().chain(unused) {
         *topics.entry(partition.topic.to_string()).or_default() += 1;
     }
     Ok(topics)

@@ -3,10 +3,12 @@
 //! Offsets that are missing from the topic are an error. Compaction is a warning, because it may have happened before
 //! the range was pinned.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+use strandline_admin::Admin;
 use strandline_common::ids::Offset;
 use strandline_protocol::ErrorCode;
 use strandline_python_names as names;
@@ -138,10 +140,23 @@ impl RangeCheck {
         if let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed()) {
             let checking = without_old_expiries(expired, cluster.admin()?, cluster.now());
             expired = runtime::wait(py, checking)?.map_err(errors::scan)?;
+
+            let admin = owned(cluster.admin()?);
+            let scan = scan.clone();
+            expired = crate::work::run(py, move || Ok(scan.without_cleared(expired, &admin)))?;
         } else {
             expired.retain(|range| !range.seems_complete);
         }
         reject(expired.iter().map(ToString::to_string))
+    }
+
+    /// Returns the offsets up to which a pipeline's reset has cleared the scan's topic.
+    pub(crate) fn cleared_offsets(&self, py: Python<'_>, scan: TopicScan) -> PyResult<BTreeMap<i32, Offset>> {
+        let Some(cluster) = self.cluster.upgrade().filter(|cluster| !cluster.is_cluster_closed()) else {
+            return Ok(BTreeMap::new());
+        };
+        let admin = owned(cluster.admin()?);
+        crate::work::run(py, move || Ok(scan.cleared_offsets(&admin)))
     }
 
     fn warn_of_compaction(&self, py: Python<'_>, scan: TopicScan) -> PyResult<()> {
@@ -161,6 +176,11 @@ impl RangeCheck {
         ));
         source::warn(py, warning.as_slice())
     }
+}
+
+/// Returns an admin client that shares the connections of `admin`, and can move to another thread.
+fn owned(admin: &Admin) -> Admin {
+    Admin::with_network(admin.network().clone(), admin.timeout())
 }
 
 /// Raises the first of the problems, if there is any.

@@ -327,8 +327,14 @@ impl NativeScan {
             (has_more, search) = work::run(py, move || search.advance().map(|has_more| (has_more, search)))?;
             warn_of_lost(py, &search.take_lost())?;
         }
-        let (scan, may_lack_history) = runtime::outside(py, move || (search.scan(), search.may_lack_history()));
+        let may_lack_history = search.may_lack_history();
+        let scan = runtime::outside(py, move || search.into_scan());
         Ok((self.with_scan(scan), may_lack_history))
+    }
+
+    /// Return the offset in each partition up to which a pipeline's reset has cleared the topic, if that is known.
+    fn cleared_offsets(&self, py: Python<'_>) -> PyResult<BTreeMap<i32, i64>> {
+        self.range_check.cleared_offsets(py, self.scan.get()?.clone())
     }
 
     /// Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has

@@ -114,7 +114,7 @@ pub use error::ControllerError;
 pub use leadership::QuorumLeadership;
 pub use membership::{QuorumReplicaStatus, QuorumStatus};
 pub use options::{ControllerOptions, QuorumTimeouts, SnapshotThresholds};
-pub use replay::replay_metadata;
+pub use replay::{peek_metadata, replay_metadata};
 pub use state_machine::MetadataUpdate;
 pub use types::QuorumNode;
 pub use verify::verify_metadata;

@@ -254,6 +254,28 @@ impl ReadOnlyDataDir {
         Ok(logs)
     }
 
+    /// Returns the log of a partition that has no directory, because it has never been used.
+    pub fn unused_log() -> ReadOnlyLog {
+        let view = LogReadSnapshot {
+            active_size: 0,
+            segments: Vec::new().into(),
+            aborted_txns: AbortedTxnList::new(Default::default()),
+            log_start: 0,
+            local_log_start: 0,
+            log_end: 0,
+            last_stable: 0,
+            ended_txns: None,
+        };
+        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
+        ReadOnlyLog {
+            reader: LogReader { shared: Arc::new(shared), check_crcs: true, stop_offset: Offset::MAX },
+            saved_start: 0,
+            is_replicated: false,
+            unserved_from: None,
+            report: RecoveryReport::default(),
+        }
+    }
+
     fn checkpoint(&self, name: &str, damaged: &mut Vec<String>) -> Result<CheckpointOffsets, StorageError> {
         match checkpoint::read(self.fs(), &self.root, name) {
             Err(StorageError::Damaged { path, damage }) => {

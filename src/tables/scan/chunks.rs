@@ -11,6 +11,7 @@ use strandline_network::scheduler::FetchDemand;
 use strandline_record::batches;
 
 use super::byte_limits::{ByteBudget, ByteLimits};
+use super::kept_records::RecordKeeper;
 use super::keys::KeyFilter;
 use super::missing::{GapPolicy, LostRange};
 use super::parallel::PartitionBatchRange;
@@ -97,6 +98,8 @@ pub(super) struct ChunkReader {
     /// The number of selected rows in all skipped ranges.
     pub(super) lost_selected_rows: u64,
     pub(super) progress: Arc<ScanProgress>,
+    /// Collects the chunks that are read, until it is full.
+    pub(super) keeper: Option<RecordKeeper>,
 }
 
 impl ChunkReader {
@@ -134,6 +137,7 @@ impl ChunkReader {
             lost: Vec::new(),
             lost_selected_rows: 0,
             progress: Arc::new(progress),
+            keeper: None,
         }
     }
 
@@ -210,7 +214,14 @@ impl ChunkReader {
         let cursor = match &mut self.cursor {
             Some(cursor) => cursor,
             None if self.pending_ranges.is_empty() => return Ok(None),
-            None => self.cursor.insert(open_ranges(&self.source, self.pending_ranges.make_contiguous(), self.options)?),
+            None => {
+                let ranges = self.pending_ranges.make_contiguous();
+                let cursor = match self.selection.as_ref().and_then(|selection| selection.records.as_ref()) {
+                    Some(records) => records.open(ranges),
+                    None => open_ranges(&self.source, ranges, self.options)?,
+                };
+                self.cursor.insert(cursor)
+            }
         };
         loop {
             monitor::report(self.progress.done(), self.progress.total());
@@ -254,6 +265,7 @@ impl ChunkReader {
 
             active.next_offset = self.progress.advance_over(&chunk);
             self.next_offsets.insert(active.range.partition, active.next_offset);
+            self.keeper = self.keeper.take().and_then(|keeper| keeper.with_chunk(&chunk, active.next_offset));
             if cut.is_some() {
                 self.end_range_at_byte_limit();
             }

@@ -4,6 +4,7 @@
 //! a pass that has seen gaps, the search therefore checks whether the log has grown, and reads the new records too.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Int32Type, Int64Type, TimestampMillisecondType};
@@ -13,6 +14,7 @@ use strandline_common::ids::{Offset, Timestamp};
 use super::ScanError;
 use super::index::keys::{KeyIndex, UpsertRecordMetadata};
 use super::index::{NO_TIMESTAMP, check_capacity};
+use super::kept_records::RecordKeeper;
 use super::missing::LostRange;
 use super::reader::ScanReader;
 use super::scan::TopicScan;
@@ -45,9 +47,11 @@ impl LatestByKeySearch {
         before: Option<Timestamp>,
         is_open_ended: bool,
     ) -> Result<LatestByKeySearch, ScanError> {
+        let mut reader = key_reader(scan)?;
+        reader.chunks.keeper = scan.source.as_remote().map(|_| RecordKeeper::default());
         Ok(LatestByKeySearch {
             scan: scan.clone(),
-            reader: key_reader(scan)?,
+            reader,
             cutoff_timestamp: before,
             is_open_ended,
             has_later_records: false,
@@ -68,6 +72,12 @@ impl LatestByKeySearch {
 
         check_capacity(self.keys.head_count() + batch.num_rows())?;
         self.add(&batch);
+        if let Some(last_indexed) = self.reader.last_row()
+            && let Some(keeper) = self.reader.chunks.keeper.take_if(|keeper| keeper.needs_pruning())
+        {
+            // A head that is not current can become current again, if its rival in another partition is replaced.
+            self.reader.chunks.keeper = keeper.pruned(&selection_of(self.keys.head_records()), last_indexed);
+        }
         Ok(true)
     }
 
@@ -97,7 +107,9 @@ impl LatestByKeySearch {
         for (range, tail) in self.scan.ranges.iter_mut().zip(&tails) {
             range.end = tail.end;
         }
+        let keeper = self.reader.chunks.keeper.take();
         self.reader = key_reader(&TopicScan { ranges: tails, ..self.scan.clone() })?;
+        self.reader.chunks.keeper = keeper;
         Ok(true)
     }
 
@@ -136,13 +148,19 @@ impl LatestByKeySearch {
     }
 
     /// Returns a scan of the latest records found.
-    pub fn scan(&self) -> TopicScan {
-        let mut offsets = BTreeMap::<i32, Vec<Offset>>::new();
-        for record in self.keys.current_records() {
-            offsets.entry(record.partition).or_default().push(record.offset);
-        }
-        self.scan.with_selection(SelectedOffsetsByPartition::new(offsets), self.cutoff_timestamp)
+    pub fn into_scan(self) -> TopicScan {
+        let mut selection = selection_of(self.keys.current_records());
+        selection.records = self.reader.chunks.keeper.and_then(|keeper| keeper.finish(&selection)).map(Arc::new);
+        self.scan.with_selection(selection, self.cutoff_timestamp)
     }
+}
+
+fn selection_of(records: impl Iterator<Item = UpsertRecordMetadata>) -> SelectedOffsetsByPartition {
+    let mut offsets = BTreeMap::<i32, Vec<Offset>>::new();
+    for record in records {
+        offsets.entry(record.partition).or_default().push(record.offset);
+    }
+    SelectedOffsetsByPartition::new(offsets)
 }
 
 fn key_reader(scan: &TopicScan) -> Result<ScanReader, ScanError> {

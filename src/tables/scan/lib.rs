@@ -17,7 +17,7 @@
 //! | `ends` | the offsets of the first and last rows |
 //! | `cap` | a row cap divided fairly among partitions ([`CappedScan`]) |
 //! | `byte_limits` | ending a read at a size, in total and per partition ([`ByteLimits`]) |
-//! | `missing` | rows that were deleted before they were read ([`GapPolicy`]) |
+//! | `missing`, `cleared` | rows that were deleted before they were read ([`GapPolicy`]), or by a pipeline's reset |
 //! | `exact_cast` | casts that never change a value silently |
 //! | `read_format`, [`projection`], `resolve` | a reader's formats and column names, and the columns they produce ([`ColumnRequest`]) |
 //! | `sample` | the records from which formats and types are inferred |
@@ -26,6 +26,7 @@
 //! | `outgrown` | widening the rows already read when the sample missed a field ([`Widening`]) |
 //! | [`formats`], `json_keys` | format detection (`auto`); JSON object keys |
 //! | `selection`, `last_records` | a scan of chosen offsets ([`SelectedOffsetsByPartition`]), such as the last record of each key ([`LatestByKeySearch`]) |
+//! | `kept_records` | the selected records of a remote topic, kept from the pass that selected them |
 //! | [`index`] | the index from keys and groups to rows, for `latest`, views and pipelines |
 //! | [`find`] | full-text search over topics |
 //! | `stored` | topic data that the codecs need: a registry's schemas, the newest Protobuf messages |
@@ -57,6 +58,7 @@ mod cap;
 mod cell_bytes;
 mod chunk_decoder;
 mod chunks;
+mod cleared;
 mod column;
 mod declared_types;
 mod decode_failures;
@@ -72,6 +74,7 @@ mod headers;
 pub mod index;
 mod infer;
 mod json_keys;
+mod kept_records;
 mod keys;
 mod last_records;
 mod missing;

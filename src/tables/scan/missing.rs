@@ -170,6 +170,15 @@ impl TopicScan {
         Ok(expired)
     }
 
+    /// Drops the partitions whose only deleted records are those that a pipeline's reset has cleared. Blocks.
+    pub fn without_cleared(&self, mut expired: Vec<ExpiredTimeRange>, admin: &Admin) -> Vec<ExpiredTimeRange> {
+        if !expired.is_empty() {
+            let cleared = self.cleared_offsets(admin);
+            expired.retain(|range| cleared.get(&range.log.partition).is_none_or(|offset| *offset < range.log.start));
+        }
+        expired
+    }
+
     /// Like [`TopicScan::since`], but keeps the deleted prefix of a range unless a surviving record is older than
     /// `timestamp`. A reader then reaches the gap and applies its gap policy.
     ///

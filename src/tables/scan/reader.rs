@@ -229,7 +229,7 @@ struct ReadyRows {
 
 /// Reads a scan, batch by batch.
 pub struct ScanReader {
-    chunks: ChunkReader,
+    pub(super) chunks: ChunkReader,
     decoder: ChunkDecoder,
     /// The schema to which the decoded rows are cast.
     schema: SchemaRef,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{Offset, Timestamp};
 
+use super::kept_records::KeptRecords;
 use super::scan::TopicScan;
 use super::source::PartitionOffsetRange;
 use super::time_range::TimeRange;
@@ -13,7 +14,11 @@ use super::time_range::TimeRange;
 /// Selected offsets by partition, in ascending order. Each offset held a row when it was selected, so a reader treats a
 /// missing row as an error, unless its gap policy skips deleted offsets.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct SelectedOffsetsByPartition(Arc<BTreeMap<i32, Vec<Offset>>>);
+pub struct SelectedOffsetsByPartition {
+    offsets: Arc<BTreeMap<i32, Vec<Offset>>>,
+    /// The selected records, if they are in memory. A scan then reads nothing from its source.
+    pub(super) records: Option<Arc<KeptRecords>>,
+}
 
 impl SelectedOffsetsByPartition {
     /// Creates a selection, sorting and deduplicating the offsets.
@@ -22,12 +27,12 @@ impl SelectedOffsetsByPartition {
             offsets.sort_unstable();
             offsets.dedup();
         }
-        SelectedOffsetsByPartition(Arc::new(offsets))
+        SelectedOffsetsByPartition { offsets: Arc::new(offsets), records: None }
     }
 
     /// Returns the selected offsets of `partition` that fall within `range`.
     pub fn within(&self, partition: i32, range: &Range<Offset>) -> &[Offset] {
-        let all = self.0.get(&partition).map_or(&[][..], Vec::as_slice);
+        let all = self.offsets.get(&partition).map_or(&[][..], Vec::as_slice);
         let rest = &all[all.partition_point(|offset| *offset < range.start)..];
         &rest[..rest.partition_point(|offset| *offset < range.end)]
     }

@@ -45,6 +45,9 @@ use super::schema_file::PlainSchemaFiles;
 /// The default row limit for table output, which is meant for humans and must be buffered to compute column widths.
 pub(super) const TABLE_ROWS: u64 = 100;
 
+/// Drops the partitions of a scan whose deleted records do not affect its time range.
+type ExpiryFilter<'a> = &'a dyn Fn(&TopicScan, Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>;
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Example: strandline scan flights --start 2013-03-01 --value-format json --columns carrier,dep_delay\n         \
@@ -179,7 +182,7 @@ impl ScanTopic {
                     options,
                     schemas,
                     &catalog_in_dir(&opened),
-                    &Ok,
+                    &|_, expired| Ok(expired),
                 )
             });
         }
@@ -210,7 +213,13 @@ impl ScanTopic {
                     topic.topic_id,
                     topic.partitions,
                 );
-                self.write(Arc::new(source), options, schemas, &(Arc::new(|_| Ok(None)) as SchemaLookup), &Ok)
+                self.write(
+                    Arc::new(source),
+                    options,
+                    schemas,
+                    &(Arc::new(|_| Ok(None)) as SchemaLookup),
+                    &|_, expired| Ok(expired),
+                )
             });
         }
 
@@ -220,8 +229,11 @@ impl ScanTopic {
             let source = Arc::new(KafkaFetchSource::new(admin.network().clone(), &self.topic, admin.timeout()));
             let schemas = self.schemas(|form| self.in_registry(&connector, form));
             let catalog = || self.connect.catalog(self.schema_registry.as_deref(), &connector);
-            let drop_old_expiries =
-                |expired| connector.runtime.block_on(without_old_expiries(expired, &admin, connector.clock.now()));
+            let drop_old_expiries = |scan: &TopicScan, expired| {
+                let expired =
+                    connector.runtime.block_on(without_old_expiries(expired, &admin, connector.clock.now()))?;
+                Ok(scan.without_cleared(expired, &admin))
+            };
             let result =
                 schemas.and_then(|schemas| self.write(source, options, schemas, &catalog()?, &drop_old_expiries));
 
@@ -319,7 +331,7 @@ impl ScanTopic {
         options: ScanOptions,
         schemas: Schemas,
         catalog: &SchemaLookup,
-        filter_expiries: &dyn Fn(Vec<ExpiredTimeRange>) -> Result<Vec<ExpiredTimeRange>, ScanError>,
+        filter_expiries: ExpiryFilter<'_>,
     ) -> Result<(), Failure> {
         let scan_schema = options.scan_schema.clone();
         let start = options.start.clone();
@@ -327,7 +339,7 @@ impl ScanTopic {
         let scan = TopicScan::new(source, options)?;
         let scan = if start == ScanBound::Earliest { scan.with_gap_policy(GapPolicy::Skip) } else { scan };
 
-        if let Some(expired) = filter_expiries(scan.expired_time_ranges(scan.initial_logs())?)?.first() {
+        if let Some(expired) = filter_expiries(&scan, scan.expired_time_ranges(scan.initial_logs())?)?.first() {
             return Err(Failure::Message(expired.to_string()));
         }
         let log_start = scan.initial_logs().iter().map(|log| log.start).max().unwrap_or(0);

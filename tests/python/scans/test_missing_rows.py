@@ -249,3 +249,24 @@ def test_job_scan_fails_when_records_are_deleted_mid_read(
     for scan in scans:
         with pytest.raises(OffsetOutOfRangeError):
             scan.to_pyarrow()
+
+
+def test_a_time_scan_excuses_only_the_records_that_a_reset_cleared(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.producer() as producer:
+        producer.send_table(topic, [{"at": hour(number)} for number in range(10)])
+    output = f"{topic.name}-out"
+    inputs = {"events": sl.rows(topic.name, time="at")}
+    query = "SELECT window_start, count(*) AS n FROM events GROUP BY ALL"
+    job = cluster.pipeline(topic.name + "-job", query, inputs=inputs, window="1h", output=output, timestamp="window_start")
+    job.run(until="end")
+    job.reset(clear=True)
+    job.run(until="end")
+
+    assert cluster.topic(output).scan(hour(2), hour(4)).count() == 2
+    command = [strandline_binary(), "scan", "-b", cluster.bootstrap_servers, output, "--start", hour(2).isoformat()]
+    subprocess.run(command, check=True, capture_output=True, timeout=60)
+
+    [start] = cluster.topic(output).earliest_offsets()
+    cluster.admin().delete_records({(output, 0): start + 5})
+    with pytest.raises(OffsetOutOfRangeError):
+        cluster.topic(output).scan(hour(2), hour(4)).count()

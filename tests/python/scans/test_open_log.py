@@ -4,6 +4,7 @@ import hashlib
 import json
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -143,3 +144,17 @@ def test_an_unreadable_data_dir_is_reported(
         data.topic("flights").scan(start=sl.committed("group"))
     with pytest.raises(ValueError, match="has no partition 7"):
         data.topic("flights").scan(partitions=[7])
+
+
+def test_a_topic_that_was_never_used_is_empty_but_a_lost_one_is_missing(tmp_path: Path) -> None:
+    with sl.Cluster(tmp_path) as cluster, cluster.producer() as producer:
+        cluster.create_topic("unused", num_partitions=2)
+        cluster.admin().delete_topics([cluster.create_topic("deleted").name])
+        producer.send("lost", "order")
+    shutil.rmtree(tmp_path / "lost-0")
+
+    data = sl.open_log(tmp_path)
+    assert data.topics() == ["unused"]
+    assert data.topic("unused").scan(partitions=[1]).count() == 0
+    with pytest.raises(sl.errors.UnknownTopicOrPartitionError):
+        data.topic("lost")

@@ -1,6 +1,7 @@
 """Tests that remote reads stay within request and byte budgets, at two different partition counts."""
 
 import datetime as dt
+import random
 import signal
 import threading
 from collections.abc import Callable, Iterator
@@ -114,6 +115,81 @@ def test_a_call_stays_within_its_budget(events: tuple[str, int], link: Link, rem
     assert link.requests[FETCH] > 0
     assert link.requests.total() <= budget.requests
     assert link.downloaded / 1e6 <= budget.megabytes + budget.batches_per_partition * partitions * BATCH_MB
+
+
+@pytest.fixture(scope="module")
+def large_batches(linked: tuple[sl.Cluster, Link]) -> str:
+    """Return a topic of 12 MB in which each partition is one batch."""
+    return fill(linked[0], "one_batch_each", 13, ROWS, batch_size=1_040_000)
+
+
+@pytest.mark.parametrize("name", ["head", "tail", "limit", "json", "sum"])
+def test_large_batches_cost_no_more_bytes(large_batches: str, link: Link, remote: sl.Client, name: str) -> None:
+    budget = BUDGETS[name]
+    budget.call(remote, large_batches)
+    # A scan downloads the sampled excerpts again, as part of their batches.
+    sample_mb = 0.5 if name in ("json", "sum") else 0
+    assert link.downloaded / 1e6 <= budget.megabytes + budget.batches_per_partition * 13 * BATCH_MB + sample_mb
+
+
+@pytest.mark.parametrize("codec", ["none", "zstd"])
+def test_excerpts_of_large_batches_omit_aborted_records(
+    linked: tuple[sl.Cluster, Link], remote: sl.Client, codec: str
+) -> None:
+    topic = linked[0].create_topic(f"excerpts-{codec}")
+    padding = random.Random(1).randbytes(200 * 500)
+    with linked[0].producer(transactional_id=topic.name, compression_type=codec, batch_size=1_000_000) as producer:
+        for is_committed in (False, True, False):
+            with producer.transaction() as transaction:
+                for number in range(200):
+                    producer.send(topic, padding[500 * number :][:500], key=f"{is_committed}-{number}")
+                producer.flush()
+                if not is_committed:
+                    transaction.abort()
+    until("the markers are written", lambda: topic.latest_offsets() == [603])
+
+    for start, end in [(0, 5), (195, 210), (300, 305), (395, 420)]:
+        scan = remote.topic(topic.name).scan(start, end, key_format="text")
+        expected = [f"True-{offset - 201}" for offset in range(max(start, 201), min(end, 401))]
+        assert scan.to_pyarrow()["key"].to_pylist() == expected
+
+
+def test_a_queue_worker_downloads_only_its_records(large_batches: str, link: Link, remote: sl.Client) -> None:
+    # Each fetch acquires at most as many records as were taken before it, so each needs little of a batch.
+    with remote.queue(large_batches, group_id="slow", start="earliest") as queue:
+        for _ in range(20):
+            queue.next(60).accept()
+    assert link.downloaded < 100_000
+
+
+@pytest.mark.parametrize(("keys", "codec"), [(50, "none"), (50, "lz4"), (40_000, "none")])
+def test_latest_downloads_the_log_once(
+    linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client, keys: int, codec: str
+) -> None:
+    # The uncompressed log is large enough for superseded records to be dropped while it is read.
+    name = linked[0].create_topic(f"updates_{keys}_{codec}", 3).name
+    rows = 40_000
+    key_of = random.Random(keys)
+    ids = [row if keys == rows else key_of.randrange(keys) if row % 1000 else -row for row in range(rows)]
+    table = pa.table({"id": ids, "version": range(rows), "text": pa.repeat("x" * 980, rows)})
+    with linked[0].producer(compression_type=codec) as producer:
+        producer.send_table(name, table, key="id")
+    log_bytes = linked[0].topic(name).size
+
+    link.reset()
+    found = remote.sql(f"SELECT id, version FROM latest.{name}").fetchall()
+    assert link.downloaded < 1.05 * log_bytes + 100_000
+    assert sorted(found) == sorted(dict(zip(ids, range(rows), strict=True)).items())
+
+
+def test_a_consumer_of_one_partition_needs_few_fetches(
+    linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client
+) -> None:
+    name = fill(linked[0], "one_partition", 1, 24_000)
+    link.reset()
+    with remote.consumer(name, start="earliest", stop_at_end=True) as consumer:
+        assert sum(1 for _ in consumer) == 24_000
+    assert link.requests[FETCH] <= 10
 
 
 def test_large_batches_are_sampled_once(linked: tuple[sl.Cluster, Link], link: Link, remote: sl.Client) -> None:

@@ -39,7 +39,8 @@ pub(super) struct ChunkCache {
 impl ChunkCache {
     /// Adds a chunk that was fetched from the start of `range`.
     pub(super) fn insert(&mut self, range: PartitionOffsetRange, read_committed: bool, chunk: &FetchedChunk) {
-        if self.bytes + chunk.batches.len() > CAPACITY {
+        // A scan downloads the stored batch anyway, and would do so once for each side of a cached excerpt.
+        if chunk.is_excerpt || self.bytes + chunk.batches.len() > CAPACITY {
             return;
         }
         // A fetch returns whole batches, so the chunk may begin before the requested offset.
@@ -115,7 +116,7 @@ mod tests {
         let mut cache = ChunkCache::default();
         let batches = Bytes::from(vec![0; CAPACITY / 2]);
         for start in [10, 30, 50] {
-            let chunk = FetchedChunk { batches: batches.clone(), aborted: Vec::new(), next_offset: start + 10 };
+            let chunk = FetchedChunk { batches: batches.clone(), next_offset: start + 10, ..FetchedChunk::default() };
             cache.insert(range(start, start + 10), true, &chunk);
         }
         assert_eq!(missing(&cache, true), [range(0, 10), range(20, 30), range(40, 100)]);

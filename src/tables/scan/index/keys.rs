@@ -183,7 +183,7 @@ impl KeyIndex {
     }
 
     /// Returns the record of each head, including tombstones.
-    pub(super) fn head_records(&self) -> impl Iterator<Item = UpsertRecordMetadata> {
+    pub(crate) fn head_records(&self) -> impl Iterator<Item = UpsertRecordMetadata> {
         self.heads.iter().filter(|head| !head.is_expired).map(|head| head.record)
     }
 

@@ -7,13 +7,14 @@
 //! The calls block, so they must not be made on the runtime's own threads.
 
 use std::any::Any;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use strandline_common::ids::{Offset, TopicPartition};
+use strandline_controller::peek_metadata;
 use strandline_log::fs::read_file;
 use strandline_log::{ReadOnlyDataDir, ReadOnlyLog, StorageError, partition_metadata};
 use strandline_store::{ObjectStoreOptions, Store, local_dir_from_url};
@@ -46,7 +47,7 @@ struct RemoteOffsetRange {
 }
 
 impl DataDirTopicSource {
-    /// Opens a topic, or returns `None` if the directory has no log for it. `options` apply if the directory is in an
+    /// Opens a topic, or returns `None` if the directory's node has no replica of it. `options` apply if the directory is in an
     /// object store.
     ///
     /// # Errors
@@ -57,7 +58,11 @@ impl DataDirTopicSource {
         options: &ObjectStoreOptions,
         runtime: &Handle,
     ) -> Result<Option<DataDirTopicSource>, StorageError> {
-        let logs = dir.open_topic(topic)?;
+        let mut logs = dir.open_topic(topic)?;
+        if logs.is_empty() {
+            let unused = unused_partitions(dir)?.into_iter().filter(|name| name.topic == topic);
+            logs.extend(unused.map(|name| (name.partition, ReadOnlyDataDir::unused_log())));
+        }
         let gaps = gaps(dir, topic, &logs)?;
         let Some(OpenedLocalLog { source: local, warnings: damage }) = LocalLogSource::from_logs(topic, logs) else {
             return Ok(None);
@@ -106,6 +111,29 @@ impl DataDirTopicSource {
     pub fn notes(&self) -> impl Iterator<Item = &String> {
         self.damage.iter().chain(&self.omissions)
     }
+}
+
+/// Returns the partitions of the topics that are assigned to the directory's node but were never used. They have no
+/// directories, so only the metadata lists them.
+///
+/// # Errors
+/// File system errors.
+pub fn unused_partitions(dir: &ReadOnlyDataDir) -> Result<Vec<TopicPartition>, StorageError> {
+    // The logs must stay readable without the metadata, which may be damaged or stored elsewhere.
+    let (Some(meta), Ok(image)) = (dir.meta(), peek_metadata(dir.fs(), dir.root())) else { return Ok(Vec::new()) };
+    // A partition that has lost its directory must not appear to be empty.
+    let used = dir.partitions()?.into_iter().chain(dir.missing_partitions()?);
+    let used_topics: BTreeSet<String> = used.map(|name| name.topic).collect();
+
+    let mut unused = Vec::new();
+    for topic in image.topics().filter(|topic| !used_topics.contains(&topic.name)) {
+        for (index, partition) in (0..).zip(&topic.partitions) {
+            if partition.replicas.contains(&meta.node_id) {
+                unused.push(TopicPartition::new(topic.name.as_str(), index));
+            }
+        }
+    }
+    Ok(unused)
 }
 
 /// Returns each partition's offsets between its saved log start and its first local segment. Only tiered storage can
