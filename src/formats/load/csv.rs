@@ -16,6 +16,7 @@ use strandline_json::{raw, write};
 use super::InputError;
 use super::cells::{MissingValues, Odd, Seen, Type, boolean, is_missing, trimmed};
 use super::fence::Fence;
+use super::labelled_totals::LabelledTotals;
 pub use super::numbers::DecimalSeparator;
 use super::odd_rows::{OddRows, Outlier, Outliers};
 use super::padding::Unpadded;
@@ -216,7 +217,7 @@ impl<R: Read> Rows<R> {
         ))
     }
 
-    fn cells(&self) -> impl Iterator<Item = &str> {
+    fn cells(&self) -> impl Iterator<Item = &str> + Clone {
         self.record.iter().map(trimmed)
     }
 }
@@ -313,9 +314,21 @@ impl Csv {
             return Err(InputError(format!("it has no column {unknown:?}: its columns are {}", names.join(", "))));
         }
 
-        let Survey { columns: mut seen, odd_rows, row_count } = survey(&mut rows, &names, options, &mut notices)?;
+        let Survey { columns: mut seen, odd_rows, labelled_totals, row_count } =
+            survey(&mut rows, &names, options, &mut notices)?;
         add_row_notices(&rows, &mut notices);
-        let skipped_rows = skip_non_data_rows(odd_rows, row_count, &names, &mut seen, options, &mut notices);
+        let mut skipped_rows = skip_non_data_rows(odd_rows, row_count, &names, &mut seen, options, &mut notices);
+        for Outlier { row, column } in labelled_totals.into_rows() {
+            let is_wanted = options.skip_footer.is_some() || options.text_columns.contains(&names[column]);
+            if !is_wanted && skipped_rows.insert(row.row) {
+                notices.push(format!(
+                    "line {} is not sent: it has {:?} in column {:?}, and the sum of another column; use \
+                     --skip-footer 0 to send it",
+                    row.line, row.cells[column], names[column]
+                ));
+                row.cells.iter().enumerate().for_each(|(index, cell)| seen[index].remove(cell, row.row));
+            }
+        }
 
         let file_decimal = file_decimal(&seen);
         let mut columns = Vec::new();
@@ -485,6 +498,7 @@ struct Survey {
     columns: Vec<Seen>,
     /// The rows that may be units or totals.
     odd_rows: OddRows,
+    labelled_totals: LabelledTotals,
     /// The number of rows between the header and the footer.
     row_count: u64,
 }
@@ -498,6 +512,7 @@ fn survey<R: Read>(
 ) -> Result<Survey, String> {
     let mut seen = vec![Seen::default(); names.len()];
     let mut odd_rows = OddRows::default();
+    let mut labelled_totals = LabelledTotals::default();
     let mut row_count = 0;
     rows.columns = names.len();
 
@@ -530,6 +545,7 @@ fn survey<R: Read>(
         }
 
         rows.check(names.len())?;
+        labelled_totals.observe(row_count, rows.line, rows.cells().take(names.len()), &odd_rows.sums);
         // An odd row has a word in a column of numbers, so it may be a unit or total row.
         let mut is_odd = false;
         for (index, cell) in rows.cells().enumerate().filter(|(_, cell)| !cell.is_empty()) {
@@ -551,7 +567,7 @@ fn survey<R: Read>(
         row_count += 1;
     }
 
-    Ok(Survey { columns: seen, odd_rows, row_count })
+    Ok(Survey { columns: seen, odd_rows, labelled_totals, row_count })
 }
 
 /// Reports the stray quotation marks and empty rows that the reader passed.

@@ -9,7 +9,7 @@
 //! | `numbers`, `cells` | parsing numbers, and inferring column types |
 //! | `fence` | recognizing a Markdown code fence around a table |
 //! | `padding` | removing blanks around quoted cells |
-//! | `odd_rows` | detecting non-data rows, such as units and totals |
+//! | `odd_rows`, `labelled_totals` | detecting non-data rows, such as units and totals |
 //! | [`lines`], `values` | reading JSON Lines and JSON arrays: [`lines::records`] |
 //! | [`render`] | the reverse direction: records as CSV and JSON text |
 //!
@@ -23,6 +23,7 @@ mod cells;
 pub mod compressed;
 pub mod csv;
 mod fence;
+mod labelled_totals;
 pub mod lines;
 mod numbers;
 mod odd_rows;

@@ -35,6 +35,14 @@ const TOTALS: [&str; 12] = [
     "somme",
 ];
 
+/// Returns whether a cell contains a word such as "Total".
+pub(crate) fn is_total_label(cell: &str) -> bool {
+    // Every row is examined, and a label is short.
+    const MAX_LABEL_BYTES: usize = 48;
+    let mut words = cell.split(|letter: char| !letter.is_alphabetic());
+    cell.len() <= MAX_LABEL_BYTES && words.any(|word| TOTALS.iter().any(|total| word.eq_ignore_ascii_case(total)))
+}
+
 /// The running sum of each column, computed twice: with a decimal point and with a decimal comma.
 #[derive(Debug, Default)]
 pub(crate) struct Sums(Vec<[f64; 2]>);
@@ -45,6 +53,11 @@ fn numbers(cell: &str) -> [Option<f64>; 2] {
         Err(_) if !cell.starts_with(|first: char| first.is_ascii_digit() || first == '-') => [None; 2],
         Err(_) => [DecimalSeparator::Point, DecimalSeparator::Comma].map(|sign| sign.number(cell)?.parse().ok()),
     }
+}
+
+/// Returns whether two numbers differ only by the rounding errors of a floating-point sum.
+fn is_close(value: f64, sum: f64) -> bool {
+    (value - sum).abs() <= value.abs() * 1e-12
 }
 
 impl Sums {
@@ -58,6 +71,13 @@ impl Sums {
         }
     }
 
+    /// Returns whether a column's sum is `multiple` times a cell's nonzero number.
+    pub(crate) fn is_multiple_of(&self, column: usize, cell: &str, multiple: usize) -> bool {
+        let Some(sums) = self.0.get(column) else { return false };
+        let matches = |value: f64, sum: f64| value != 0.0 && is_close(value * multiple as f64, sum);
+        numbers(cell).into_iter().zip(sums).any(|(value, sum)| value.is_some_and(|value| matches(value, *sum)))
+    }
+
     /// Subtracts the last row from the sums. Returns whether the row has a nonzero number, and each of its numbers
     /// equals the sum of the cells above.
     fn subtract_and_check_total(&mut self, cells: &[String]) -> bool {
@@ -65,9 +85,7 @@ impl Sums {
         let pairs = || cells.iter().map(|cell| numbers(cell)).zip(&self.0).filter(|(values, _)| *values != [None; 2]);
         let is_sum = |sign: usize| {
             pairs().any(|(values, _)| values[sign] != Some(0.0))
-                && pairs().all(|(values, sums)| {
-                    values[sign].is_some_and(|value| (value - sums[sign]).abs() <= value.abs() * 1e-12)
-                })
+                && pairs().all(|(values, sums)| values[sign].is_some_and(|value| is_close(value, sums[sign])))
         };
         is_sum(0) || is_sum(1)
     }
@@ -90,6 +108,7 @@ pub(crate) struct OddRows {
 }
 
 /// A row that does not look like data.
+#[derive(Debug)]
 pub(crate) struct Outlier {
     pub(crate) row: OddRow,
     /// The column that made the row an outlier.
@@ -159,9 +178,7 @@ impl OddRows {
             if !is_trailing {
                 break;
             }
-            let mut words = row.cells[column].split(|letter: char| !letter.is_alphabetic());
-            let is_total =
-                sums.subtract_and_check_total(&row.cells) || words.any(|word| TOTALS.contains(&&*word.to_lowercase()));
+            let is_total = sums.subtract_and_check_total(&row.cells) || is_total_label(&row.cells[column]);
             let rows = if is_total { &mut totals } else { &mut sent };
             rows.insert(0, Outlier { row, column });
         }

@@ -35,7 +35,7 @@ use super::pandas_index::with_index;
 use super::parquet;
 use super::progress::{ProgressReader, StatusLine, UPDATE_INTERVAL};
 use super::schema_file::SchemaFile;
-use super::timestamps::{warn_if_expired, with_timestamps};
+use super::timestamps::{self, EpochUnit, TimestampSource, warn_if_expired};
 
 /// Timeout for closing the producer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -62,9 +62,12 @@ pub(super) struct Load {
     /// Exclude the key column from the value
     #[arg(long, requires = "key")]
     no_keep_key: bool,
-    /// Column to use as the record timestamp: ISO 8601, or milliseconds since 1970. It stays in the value
+    /// Column or nested field (meta.at) to use as the record timestamp: ISO 8601, or a number. It stays in the value
     #[arg(long, value_name = "COLUMN")]
     timestamp: Option<String>,
+    /// Unit of a numeric --timestamp, counted from 1970 [default: ms]
+    #[arg(long, value_enum, requires = "timestamp", value_name = "UNIT")]
+    timestamp_unit: Option<EpochUnit>,
     /// File format [default: detected from the file extension]
     #[arg(long, value_enum, value_name = "FORMAT")]
     format: Option<Format>,
@@ -265,17 +268,26 @@ impl Load {
         }
     }
 
+    fn timestamp_source(&self) -> Option<TimestampSource> {
+        Some(TimestampSource { path: self.timestamp.clone()?, unit: self.timestamp_unit })
+    }
+
     /// Prepares the rows of an Arrow or Parquet file for sending. The key is sent as text unless its column is binary.
-    fn prepare_table(&self, reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
-        let schema = reader.schema();
-        let options = ArrowProduceOptions {
+    fn prepare_table(&self, mut reader: Box<dyn RecordBatchReader>) -> Result<Rows<'static>, Failure> {
+        let mut options = ArrowProduceOptions {
             value: KeyOrValueColumnMapping::Rest,
             timestamp: self.timestamp.clone(),
             keeps_timestamp: true,
             ..ArrowProduceOptions::default()
         };
+        if let Some(source) = self.timestamp_source().filter(|source| !source.is_plain_column_of(&reader.schema())) {
+            reader = source.append_to_table(reader);
+            options.timestamp = Some(timestamps::COLUMN.to_owned());
+            options.keeps_timestamp = false;
+        }
         let Some(key) = &self.key else { return Ok((reader, options)) };
 
+        let schema = reader.schema();
         let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
         let is_bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
         let kind = if is_bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
@@ -307,10 +319,10 @@ impl Load {
             ..ArrowProduceOptions::default()
         };
 
-        if let Some(field) = self.timestamp.clone() {
-            fields.push(Field::new("timestamp", DataType::Int64, true));
-            options.timestamp = Some("timestamp".to_owned());
-            batches = Box::new(batches.map(move |batch| with_timestamps(&batch?, &field)));
+        if let Some(source) = self.timestamp_source() {
+            fields.push(source.field());
+            options.timestamp = Some(timestamps::COLUMN.to_owned());
+            batches = Box::new(batches.map(move |batch| source.append_from_json(&batch?)));
         }
         (Box::new(RecordBatchIterator::new(batches, Arc::new(Schema::new(fields)))), options)
     }
@@ -345,7 +357,9 @@ impl Load {
                 has_rows = true;
                 oldest = oldest.into_iter().chain(record.ok().and_then(|record| record.timestamp)).min();
             });
-            visited.map_err(|error| not_sent(arrow_error_message(&error)))?;
+            let with_advice =
+                |error| format!("{}. For a numeric column, pass --timestamp-unit", arrow_error_message(&error));
+            visited.map_err(|error| not_sent(with_advice(error)))?;
         }
 
         match oldest {

@@ -287,6 +287,26 @@ def test_load_takes_record_timestamp_from_column(
     assert json.loads(records["value"][0].as_py()) == row
 
 
+@pytest.mark.parametrize("form", ["jsonl", "parquet"])
+def test_load_takes_record_timestamp_from_nested_field_in_any_unit(command: Command, topic: sl.Topic, form: str) -> None:
+    row = {"meta": {"at": "2026-02-01T10:00:00.123Z", "seconds": 1_769_940_000.123}, "nanos": 1_769_940_000_123_456_789}
+    parquet = io.BytesIO()
+    pq.write_table(pa.Table.from_pylist([row]), parquet)
+    file = parquet.getvalue() if form == "parquet" else json.dumps(row).encode()
+
+    def load(*timestamp: str) -> subprocess.CompletedProcess[bytes]:
+        return command("load", "-", "--format", form, "--timestamp", *timestamp, stdin=file)
+
+    for timestamp in (["meta.at"], ["meta.seconds", "--timestamp-unit=s"], ["nanos", "--timestamp-unit=ns"]):
+        assert load(*timestamp).stderr == b""
+    assert b"--timestamp-unit" in load("meta.seconds").stderr
+    assert b'"meta.nope"' in load("meta.nope").stderr
+
+    records = topic.to_pyarrow()
+    assert records["timestamp"].cast(pa.int64()).to_pylist() == [1_769_940_000_123] * 3
+    assert [json.loads(value) for value in records["value"].to_pylist()] == [row] * 3
+
+
 @pytest.mark.parametrize(
     ("name", "guess", "hint"), [("consume", "-n", b"--count N"), ("produce", "--file", b"load TOPIC FILE")]
 )

@@ -163,7 +163,28 @@ fn unit_and_total_rows_are_skipped() {
     let (records, notices) = read("id,sales\n1,5\nA,7\n2,8\n3,9\nB,12\n", &CsvOptions::default()).unwrap();
     assert_eq!(records.len(), 5);
     assert_eq!(notices, ["column \"id\" is sent as text: \"A\" in line 3 is not a number"]);
-    assert_eq!(values("shop,sales\nA,5\nB,7\nTotal,12\n").len(), 3);
+}
+
+#[test]
+fn a_total_with_a_label_in_a_text_column_is_skipped_if_it_has_a_sum() {
+    let shops = "shop,sales,price\nA,5,1.5\nB,7,2.5\n";
+    for (footer, count) in [
+        ("Total,12,4\n", 2),
+        ("GRAND TOTAL:,12,2\n", 2),
+        ("Subtotal,12,\nTotal,12,\n", 2),
+        ("Total,12,\nSource: survey,,\n", 3),
+        // These are shops.
+        ("Total,9,3\n", 3),
+        ("C,12,4\n", 3),
+        ("Total,12,4\nD,1,1\n", 4),
+    ] {
+        let (records, notices) = read(&format!("{shops}{footer}"), &CsvOptions::default()).unwrap();
+        assert_eq!(records.len(), count, "{footer}");
+        assert_eq!(notices.len(), 2 + footer.lines().count() - count, "{notices:?}");
+    }
+
+    let keeps_footer = CsvOptions { skip_footer: Some(0), ..CsvOptions::default() };
+    assert_eq!(read(&format!("{shops}Total,12,4\n"), &keeps_footer).unwrap().0.len(), 3);
 }
 
 #[test]
