@@ -76,7 +76,9 @@ class PartitionClocks:
     def _immediately_idle(self, drained: list[PartitionId], has_backlog: bool) -> list[PartitionId]:
         """Return the partitions that count as idle without waiting for the timeout."""
         if self._spec.window is not None:
-            return []
+            # A producer that has never written to a partition is not merely slow, so a bounded run need not wait.
+            is_bounded = self._context.until is not None
+            return [key for key in drained if is_bounded and self._windows.buffers[key].next_offset == 0]
         # Skip the timeout during a backfill. Otherwise the watermark would stall, and a downstream pipeline would have
         # to buffer the whole backfill.
         if has_backlog:

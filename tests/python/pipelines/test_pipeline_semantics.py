@@ -51,24 +51,26 @@ def test_last_window_is_written_when_the_topic_goes_idle(cluster: sl.Cluster) ->
     assert reasons(cluster) == ["late after an idle move"]
 
 
-def test_an_empty_partition_delays_windows_only_until_it_is_idle(cluster: sl.Cluster) -> None:
+def test_a_bounded_run_does_not_wait_for_an_empty_partition(cluster: sl.Cluster) -> None:
     cluster.create_topic("in", num_partitions=2)
     send(cluster, [100, 1500])
     assert run(cluster) == []
-    assert run(cluster, idle="10ms") == [100]
+    assert run(cluster, idle="1h") == [100]
 
 
-def test_run_waiting_on_empty_partition_ends_when_a_row_arrives(
+def test_run_waiting_on_quiet_partition_ends_when_a_row_arrives(
     cluster: sl.Cluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.create_topic("in", num_partitions=2)
+    send(cluster, [50], partition=1)
+    assert run(cluster) == []
     send(cluster, [100, 1500])
     with caplog.at_level("INFO", "strandline"), ThreadPoolExecutor(1) as thread:
         running = thread.submit(run, cluster, idle="1h")
         until("it waits", lambda: "keeps windows open" in caplog.text)
         send(cluster, [1600], partition=1)
         assert running.result() == []
-    assert run(cluster, idle="1h") == [100]
+    assert run(cluster, idle="1h") == [50, 100]
 
 
 def test_idle_input_with_margin_does_not_block_other_inputs(cluster: sl.Cluster) -> None:
