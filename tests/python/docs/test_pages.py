@@ -108,7 +108,7 @@ def benchmark_pages() -> str:
         (r"starts in (\S+) ms", r"Time from startup to first response \(ms\) \|[^|]+"),
         (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
         (r"silent leader in (\S+) s", r"Unplugged \| Strandline "),
-        (r"reads a topic \[\S+ to (\S+) times", r"Read a topic into Arrow \|[^|]+\|[^|]+"),
+        (r"reads a topic \[\S+ to (\S+) times", r"Read 100 B records into Arrow \|[^|]+\|[^|]+"),
     ],
     ids=["startup", "memory", "unplugged", "arrow"],
 )
