@@ -469,7 +469,8 @@ async fn open_data_dir(
     let options = options.clone();
     let config = config.clone();
     let file_system = disk.file_system.clone();
-    blocking(move || data_dir::open(&options, &config, file_system)).await
+    let space = disk.space.clone();
+    blocking(move || space.while_restoring(|| data_dir::open(&options, &config, file_system))).await
 }
 
 /// Returns the dialer for connections to the cluster's other nodes.

@@ -73,6 +73,8 @@ pub struct DiskSpace {
     is_full: AtomicBool,
     /// Whether a write has failed for lack of space since the last call to [`DiskSpace::take_exhaustion`].
     was_exhausted: AtomicBool,
+    /// Whether records may use the whole reserve, because they were acknowledged before a crash.
+    is_restoring: AtomicBool,
     /// How many bytes of records may be written before the next measurement.
     bytes_until_measurement: AtomicI64,
 }
@@ -106,6 +108,7 @@ impl DiskSpace {
             last_measurement: Mutex::new(None),
             is_full: AtomicBool::new(false),
             was_exhausted: AtomicBool::new(false),
+            is_restoring: AtomicBool::new(false),
             bytes_until_measurement: AtomicI64::new(0),
         }
     }
@@ -139,6 +142,19 @@ impl DiskSpace {
             self.measure();
         }
         self.was_full()
+    }
+
+    /// Runs `restore`, during which records may use the whole reserve. A broker that cannot replay its journal cannot
+    /// start, and so cannot delete any topic.
+    pub fn while_restoring<T>(&self, restore: impl FnOnce() -> T) -> T {
+        self.is_restoring.store(true, Ordering::Relaxed);
+        let result = restore();
+        self.is_restoring.store(false, Ordering::Relaxed);
+        result
+    }
+
+    pub(crate) fn is_restoring(&self) -> bool {
+        self.is_restoring.load(Ordering::Relaxed)
     }
 
     /// Returns whether a write has failed for lack of space since the last call.

@@ -170,10 +170,6 @@ def test_the_largest_topics_are_named_before_the_disk_is_full(tmp_path: Path) ->
         text = finding(cluster, "disk-filling") or ""
         assert re.search(r"largest topics are large \(.*\), small \(", text)
         producer.send("small", "still accepted").result()
-        run_advice(cluster, text)
-        assert cluster.topic("large").configs()["retention.ms"].value == "604800000"
-
-        # The advice skips a topic whose retention it could only raise, or for which retention has no effect.
-        until("the advice moves on", lambda: "topics alter small" in (finding(cluster, "disk-filling") or ""))
-        cluster.admin().alter_configs(topic="small", set={"cleanup.policy": "compact"})
-        until("no command is left", lambda: "enlarge the disk" in (finding(cluster, "disk-filling") or ""))
+        # These topics are far too small to explain the shortage, so the advice must not delete their records.
+        assert "enlarge the disk" in text
+        assert "`strandline" not in text

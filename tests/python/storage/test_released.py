@@ -4,7 +4,8 @@
 """
 
 import hashlib
-from collections.abc import Iterator
+import os
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -59,9 +60,9 @@ def data_dirs() -> Iterator[object]:
         yield pytest.param("three", 3, version, marks=() if version in ("format-1", LAST_RELEASE) else pytest.mark.long)
 
 
-def in_one_zone(value: Any) -> Any:
-    """Return a time with the suffix `Z` that released versions wrote, and any other value unchanged."""
-    return value.replace("+00:00", "Z") if isinstance(value, str) else value
+def in_one_zone(rows: Iterable[Iterable[Any]]) -> list[list[Any]]:
+    """Return the rows sorted, with one spelling of UTC times. Releases have ended them with both `Z` and `+00:00`."""
+    return sorted([value.replace("+00:00", "Z") if isinstance(value, str) else value for value in row] for row in rows)
 
 
 @pytest.mark.parametrize(("name", "brokers", "version"), list(data_dirs()))
@@ -75,6 +76,41 @@ def test_data_dirs_of_released_versions_are_read_completely(
             assert content(cluster) == EXPECTED[version][name]
             with cluster.producer() as producer:
                 assert producer.send("after", "still writable").result().offset >= 0
+
+
+@pytest.mark.parametrize("version", versions_with("killed"))
+@pytest.mark.parametrize("loses_power", [False, True])
+def test_a_crashed_data_dir_of_a_released_version_recovers(version: str, loses_power: bool, tmp_path: Path) -> None:
+    unpack(version, "killed", tmp_path)
+    if loses_power:
+        # The last payments were synced only in the journal.
+        for path, size in EXPECTED[version]["killed sizes"].items():
+            os.truncate(tmp_path / path, size)
+
+    def records(topic: str) -> list[list[Any]]:
+        with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+            return sorted(
+                [message.partition, message.offset, message.timestamp, text(message.key), text(message.value)]
+                for message in consumer
+            )
+
+    def text(data: bytes | None) -> str:
+        return (data or b"").decode()
+
+    for _ in range(2):
+        with sl.Cluster(tmp_path / "killed", **NO_EXPIRY) as cluster:
+            committed = cluster.admin().committed_offsets("billing")
+            billing = {f"{name.topic}-{name.partition}": position.offset for name, position in committed.items()}
+            found = {"payments": records("payments"), "ledger": records("ledger"), "billing": billing}
+        assert found == EXPECTED[version]["killed"]
+
+
+def test_the_journal_is_replayed_even_if_only_the_reserve_is_free(tmp_path: Path) -> None:
+    unpack("5909b43", "killed", tmp_path)
+    for path, size in EXPECTED["5909b43"]["killed sizes"].items():
+        os.truncate(tmp_path / path, size)
+    with sl.Cluster(tmp_path / "killed", log_dir_reserve_bytes=1 << 60, **NO_EXPIRY) as cluster:
+        assert cluster.topic("payments").scan().count() == 60
 
 
 @pytest.mark.parametrize("version", versions_with("bucket"))
@@ -106,7 +142,7 @@ def test_a_pipeline_of_a_released_version_continues_its_open_window(version: str
         status, expected = sums.run(until="latest"), EXPECTED[version]["later"]
         assert (status.read, status.rejected) == (50, 0)
         written = cluster.topic("sums").to_pyarrow(value_format="json", columns=["window_start", "user", "total"])
-        assert sorted([in_one_zone(value) for value in row.values()] for row in written.to_pylist()) == expected["sums"]
+        assert in_one_zone(row.values() for row in written.to_pylist()) == in_one_zone(expected["sums"])
         amounts = cluster.topic("orders").to_pyarrow(value_format="json")["amount"]
         assert amounts.to_pylist() == expected["table"]
 
@@ -131,7 +167,7 @@ def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path
 
     def texts(cluster: sl.Cluster, topic: str, columns: list[str]) -> list[list[str]]:
         rows = cluster.topic(topic).to_pyarrow(value_format="json", columns=columns).to_pylist()
-        return sorted([str(in_one_zone(value)) for value in row.values()] for row in rows)
+        return in_one_zone(map(str, row.values()) for row in rows)
 
     with sl.Cluster(tmp_path / "source", **NO_EXPIRY) as source, sl.Cluster(tmp_path / "copy", **NO_EXPIRY) as copy:
         with source.producer() as producer:
@@ -147,9 +183,9 @@ def test_jobs_from_a_released_version_resume(version: str, moves: bool, tmp_path
         cluster.pipeline("visits", visits, inputs=inputs, window=sessions, output="visits", idle=None).run(until="end")
         assert cluster.topic("orders").scan(sl.committed("running")).count() == 0
         expected = EXPECTED[version]["jobs"]
-        assert texts(cluster, "running", ["n", "total"]) == sorted(expected["running"])
-        assert texts(cluster, "visits", ["user", "window_start", "orders"]) == sorted(expected["visits"])
-        assert texts(copy, "orders", ["offset", "n"]) == sorted(expected["copy"])
+        assert texts(cluster, "running", ["n", "total"]) == in_one_zone(expected["running"])
+        assert texts(cluster, "visits", ["user", "window_start", "orders"]) == in_one_zone(expected["visits"])
+        assert texts(copy, "orders", ["offset", "n"]) == in_one_zone(expected["copy"])
 
 
 @pytest.mark.parametrize("version", sampled_versions("views", oldest="54639d9"))

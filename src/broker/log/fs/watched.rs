@@ -232,7 +232,7 @@ impl File for ErrorReportingFile {
 
         let disk_space = self.disk_space.as_deref();
         let on_failure = &*self.on_failure;
-        if !self.is_bulk {
+        if !self.is_bulk || disk_space.is_some_and(DiskSpace::is_restoring) {
             // Copy `parts`, because a write consumes the slices and may be retried.
             return grow(disk_space, ReserveUse::Allowed, on_failure, &self.path, || {
                 self.inner.write_at(position, &mut parts.to_vec())
