@@ -543,7 +543,8 @@ impl GroupCoordinatorShard {
     /// Handles ListGroups, returning the groups that match both filters. Matching is case-insensitive, and an empty
     /// filter matches every group.
     pub fn list(&self, states: &[String], types: &[String]) -> Vec<ListedGroup> {
-        self.groups.values().filter_map(|group| admin::list(group.kind(), states, types)).collect()
+        let listed = |group| admin::list(group, states, types, self.offsets.idle_since(group));
+        self.groups.values().map(Group::kind).filter_map(listed).collect()
     }
 
     /// Returns all groups with their committed offsets.
@@ -553,6 +554,7 @@ impl GroupCoordinatorShard {
             state: group.state_name(),
             members: group.member_count(),
             offsets: self.offsets.committed(group.id()),
+            idle_since: self.offsets.idle_since(group),
         };
         self.groups.values().map(Group::kind).map(progress).collect()
     }

@@ -1,6 +1,7 @@
 //! Groups: list, describe and delete them; read, set and delete their offsets.
 
 use std::collections::{BTreeMap, HashMap};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use strandline_common::ids::TopicPartition;
@@ -81,13 +82,38 @@ impl Admin {
     /// # Errors
     /// Fails if any broker fails, because a partial list would be mistaken for a complete one.
     pub async fn list_groups(&self) -> Result<Vec<GroupListing>> {
+        self.list_matching_groups(None).await
+    }
+
+    /// Returns the groups that have had no member and no commit for `min_idle`, sorted by id. Share groups and other groups
+    /// without committed offsets are never idle.
+    ///
+    /// # Errors
+    /// As for [`Admin::list_groups`]. Also fails with Apache Kafka, which does not report idle times.
+    pub async fn list_idle_groups(&self, min_idle: Duration) -> Result<Vec<GroupListing>> {
+        self.list_matching_groups(Some(min_idle)).await
+    }
+
+    async fn list_matching_groups(&self, min_idle: Option<Duration>) -> Result<Vec<GroupListing>> {
+        let request = &ListGroupsRequest { includes_idle_time: min_idle.is_some(), ..Default::default() };
         let listed = self.collect_from_all_brokers(|node| async move {
-            let response = self.network.call(node, &ListGroupsRequest::default()).await?;
+            let response = self.network.call(node, request).await?;
             let context = || format!("groups of broker {node}");
             item_result(ApiKey::ListGroups, response.error_code, None, context, response.groups)
         });
 
-        let groups = listed.await?.into_iter().map(|group| GroupListing {
+        let mut listed = listed.await?;
+        if let Some(min_idle) = min_idle {
+            if listed.iter().any(|group| group.idle_ms < 0) {
+                return Err(ClientError::invalid(
+                    "the brokers do not report how long groups have been idle: on Apache Kafka, set \
+                     offsets.retention.minutes instead",
+                ));
+            }
+            listed.retain(|group| group.idle_ms > 0 && Duration::from_millis(group.idle_ms.unsigned_abs()) >= min_idle);
+        }
+
+        let groups = listed.into_iter().map(|group| GroupListing {
             id: group.group_id.to_string(),
             protocol_type: group.protocol_type.to_string(),
             state: group.group_state.to_string(),

@@ -22,6 +22,7 @@ use super::Failure;
 use super::connect::{self, Connect};
 use super::output::{Output, counted};
 use super::table::Table;
+use super::tokens::duration;
 use super::topics::report_results;
 
 /// How long to wait for an unresponsive leader while counting a group's unread records.
@@ -43,7 +44,11 @@ pub(super) struct Groups {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// List groups
-    List,
+    List {
+        /// List only the groups that have had no member and no commit for this long, such as 30d
+        #[arg(long, value_parser = duration, value_name = "DURATION")]
+        idle: Option<Duration>,
+    },
     /// Show a group's members, offsets and lag. For a queue, also count waiting, locked and failed jobs
     Describe {
         /// Group ID
@@ -52,8 +57,11 @@ enum Action {
     /// Delete groups and their offsets. The groups must have no active members
     Delete {
         /// IDs of the groups to delete
-        #[arg(required = true)]
+        #[arg(required_unless_present = "idle")]
         groups: Vec<String>,
+        /// Delete all groups that have had no member and no commit for this long, such as 30d
+        #[arg(long, value_parser = duration, value_name = "DURATION", conflicts_with = "groups")]
+        idle: Option<Duration>,
     },
     /// Reset the offsets of an inactive group. Only prints the plan unless you pass --execute
     Reset(Reset),
@@ -153,9 +161,13 @@ impl Groups {
 
     async fn act(&self, admin: &Admin, output: &mut Output) -> Result<(), Failure> {
         match &self.action {
-            Action::List => {
+            Action::List { idle } => {
+                let groups = match idle {
+                    Some(idle) => admin.list_idle_groups(*idle).await?,
+                    None => admin.list_groups().await?,
+                };
                 let mut table = Table::new(&["group", "state", "type", "protocol_type"]);
-                for group in admin.list_groups().await? {
+                for group in groups {
                     table.row([
                         json!(group.id),
                         json!(group.state),
@@ -166,7 +178,14 @@ impl Groups {
                 table.write(output, self.json)
             }
             Action::Describe { group } => self.describe(admin, group, output).await,
-            Action::Delete { groups } => report_results(admin.delete_groups(groups).await?, |_, ()| {}),
+            Action::Delete { idle: Some(idle), .. } => {
+                let groups: Vec<String> = admin.list_idle_groups(*idle).await?.into_iter().map(|group| group.id).collect();
+                let mut deleted = 0;
+                let result = report_results(admin.delete_groups(&groups).await?, |_, ()| deleted += 1);
+                writeln!(output, "{} deleted", counted(deleted, "group", "groups"))?;
+                result
+            }
+            Action::Delete { groups, idle: None } => report_results(admin.delete_groups(groups).await?, |_, ()| {}),
             Action::Reset(reset) => self.reset(admin, reset, output).await,
             Action::Redrive { group, from } => self.redrive(admin, group, from, output).await,
         }

@@ -6,6 +6,7 @@ import polars as pl
 import pytest
 
 import strandline as sl
+from support.backups import run
 from support.waiting import until
 
 TOPIC, GROUP = "flights", 'billing "eu"'
@@ -102,3 +103,18 @@ def test_all_result_tables_share_the_same_interface() -> None:
         with pytest.raises(IndexError):
             table[len(rows)]
         assert f"<th>{table.to_pyarrow().column_names[0]}" in table._repr_html_()
+
+
+def test_an_abandoned_group_has_no_series_and_can_be_deleted() -> None:
+    with sl.Cluster(clock="manual") as cluster:
+        fill(cluster)
+        cluster.clock.advance("6d")
+        cluster.admin().alter_offsets("recent", {(TOPIC, 0): 1})
+        cluster.clock.advance("2d")
+
+        frame = cluster.metrics().to_polars()
+        assert set(frame["consumergroup"].drop_nulls()) == {"recent"}
+        assert frame.filter(name="kafka_coordinator_group_groupmetadatamanager_numgroups")["value"].item() == 2
+
+        run("groups", "delete", "--idle", "3d", "-b", cluster.bootstrap_servers)
+        assert [group.group_id for group in cluster.admin().list_groups()] == ["recent"]

@@ -31,7 +31,10 @@ pub(super) async fn handle(
     let listed = listed
         .into_iter()
         .filter(|group| sees_all || context.may(Operation::Describe, AuthorizerResource::group(&group.group_id)));
+    let now = groups.metadata.node.clock.now();
+    let idle_ms = |group: &Listed| group.idle_since.map_or(0, |since| now.saturating_sub(since).max(0));
     let group = |group: Listed| ListedGroup {
+        idle_ms: if request.includes_idle_time { idle_ms(&group) } else { -1 },
         group_id: Str::from(group.group_id),
         protocol_type: Str::from(group.protocol_type),
         group_state: Str::from(group.state),

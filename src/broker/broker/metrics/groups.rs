@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::stream::{self, StreamExt};
-use strandline_common::ids::TopicPartition;
+use strandline_common::ids::{Timestamp, TopicPartition};
 use strandline_coordinator::groups::admin::GroupMetricsSnapshot;
 use strandline_coordinator::share::SharePartitionKey;
 use strandline_metrics::groups::add_progress;
@@ -18,6 +18,22 @@ use crate::Broker;
 const SHARE_STATE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of concurrent share partition state requests.
 const MAX_CONCURRENT_REQUESTS: usize = 16;
+/// A group that has been idle for this long has no series of its own. Kafka would have deleted it by default.
+const ABANDONED_AFTER_MS: i64 = 7 * 24 * 60 * 60 * 1000;
+
+/// The numbers of groups and committed offsets, including those of abandoned groups.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct GroupTotals {
+    groups: usize,
+    offsets: usize,
+}
+
+/// Counts the groups, and then removes the abandoned ones, whose series would grow and alert forever.
+pub(super) fn remove_abandoned(groups: &mut Vec<GroupMetricsSnapshot>, now: Timestamp) -> GroupTotals {
+    let totals = GroupTotals { groups: groups.len(), offsets: groups.iter().map(|group| group.offsets.len()).sum() };
+    groups.retain(|group| group.idle_since.is_none_or(|since| now.saturating_sub(since) < ABANDONED_AFTER_MS));
+    totals
+}
 
 /// The number of records beyond the start offset whose delivery is complete, by share group and partition.
 pub(super) type ShareDeliveryCompleteCounts = HashMap<String, HashMap<TopicPartition, i64>>;
@@ -67,16 +83,16 @@ impl Broker {
 /// the start offset whose delivery is complete, which do not count as lag.
 pub(super) fn add(
     groups: &[GroupMetricsSnapshot],
+    totals: GroupTotals,
     lags: &GroupLags,
     complete_counts: &ShareDeliveryCompleteCounts,
     per_partition: bool,
     samples: &mut MetricSamples,
 ) {
-    samples.add(Metric::Groups, &[], groups.len());
-    let committing = groups.iter().filter(|group| !complete_counts.contains_key(&group.group_id));
-    samples.add(Metric::GroupOffsets, &[], committing.map(|group| group.offsets.len()).sum::<usize>());
+    samples.add(Metric::Groups, &[], totals.groups);
+    samples.add(Metric::GroupOffsets, &[], totals.offsets);
 
-    for GroupMetricsSnapshot { group_id, state, members, offsets } in groups {
+    for GroupMetricsSnapshot { group_id, state, members, offsets, .. } in groups {
         samples.add(Metric::Members, &[group_id], *members);
         samples.add(Metric::GroupState, &[group_id, state], 1);
 

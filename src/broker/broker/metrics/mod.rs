@@ -68,6 +68,7 @@ impl Broker {
 
             let coordinator = self.coordinators.groups.clone();
             let mut groups = self.node.shutdown.blocking(move || coordinator.progress()).await.unwrap_or_default();
+            let totals = groups::remove_abandoned(&mut groups, self.node.clock.now());
             let complete_counts = self.add_share_offsets(&mut groups).await;
 
             let calculator = GroupLagCalculator { partitions: &self.partitions, broker_channel: &self.broker_channel };
@@ -91,7 +92,7 @@ impl Broker {
                 }
 
                 let per_partition = partitions.node.values().get(key::METRICS_GROUP_PARTITIONS_ENABLE);
-                groups::add(&groups, &lags, &complete_counts, per_partition, &mut samples);
+                groups::add(&groups, totals, &lags, &complete_counts, per_partition, &mut samples);
                 shares.add_metrics(&mut samples);
                 telemetry.add_metrics(&mut samples);
                 samples

@@ -1,7 +1,7 @@
 //! Administrative requests for groups: describe, list, delete.
 
 use bytes::Bytes;
-use strandline_common::ids::{Offset, TopicPartition};
+use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_protocol::ErrorCode;
 
 use super::classic::group::{ClassicGroup, ClassicGroupState};
@@ -52,6 +52,8 @@ pub struct ListedGroup {
     pub state: &'static str,
     /// Kafka's name for the group's type.
     pub group_type: &'static str,
+    /// When the group last had a member or committed an offset. `None` if it has members, or no offsets.
+    pub idle_since: Option<Timestamp>,
 }
 
 /// A group's state and committed offsets, for metrics.
@@ -65,6 +67,8 @@ pub struct GroupMetricsSnapshot {
     pub members: usize,
     /// The committed offset of each partition.
     pub offsets: Vec<(TopicPartition, Offset)>,
+    /// See [`ListedGroup::idle_since`].
+    pub idle_since: Option<Timestamp>,
 }
 
 /// The result of DeleteGroups for one group.
@@ -112,7 +116,7 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
 
 /// Returns the group's ListGroups entry if it matches both filters. Matching is case-insensitive, and an empty filter
 /// matches every group.
-pub(crate) fn list(group: &dyn GroupOperations, states: &[String], types: &[String]) -> Option<ListedGroup> {
+pub(crate) fn list(group: &dyn GroupOperations, states: &[String], types: &[String], idle_since: Option<Timestamp>) -> Option<ListedGroup> {
     let passes =
         |filter: &[String], word: &str| filter.is_empty() || filter.iter().any(|w| w.trim().eq_ignore_ascii_case(word));
     (passes(states, group.state_name()) && passes(types, group.type_name())).then(|| ListedGroup {
@@ -120,5 +124,6 @@ pub(crate) fn list(group: &dyn GroupOperations, states: &[String], types: &[Stri
         protocol_type: group.protocol_type_name().to_owned(),
         state: group.state_name(),
         group_type: group.type_name(),
+        idle_since,
     })
 }

@@ -261,6 +261,19 @@ impl OffsetStore {
         self.of_group(group_id).map(committed).collect()
     }
 
+    /// Returns when a group last had a member or committed an offset. Returns `None` if it has members, or no offsets.
+    pub(crate) fn idle_since(&self, group: &dyn GroupOperations) -> Option<Timestamp> {
+        if !group.is_empty() {
+            return None;
+        }
+        let last_commit = self.of_group(group.id()).map(|offset| offset.committed.commit_timestamp).max()?;
+        match group.expiry() {
+            OffsetExpirationCondition::Since(emptied_at) => Some(last_commit.max(emptied_at)),
+            OffsetExpirationCondition::SinceCommit => Some(last_commit),
+            OffsetExpirationCondition::Never => None,
+        }
+    }
+
     /// Returns all stored offsets, keyed by group and partition.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ((String, TopicPartition), &CommittedOffset)> {
         self.groups.keys().flat_map(|group_id| {

@@ -16,6 +16,8 @@ message! {
         states_filter: Vec<Str> [4+],
         /// The types (`classic`, `consumer`, ...); empty for all.
         types_filter: Vec<Str>  [5+],
+        /// Strandline extension: whether to report how long each group has been idle.
+        includes_idle_time: bool [3+] tag 10000 ignorable,
     }
 
     /// The groups.
@@ -31,5 +33,8 @@ message! {
         protocol_type: Str,
         group_state: Str [4+] ignorable,
         group_type: Str  [5+] ignorable,
+        /// Strandline extension: the milliseconds since the group last had a member or committed an offset. 0 if it has
+        /// members or no offsets, and -1 if the broker does not report it.
+        idle_ms: i64     [3+] tag 10000 ignorable = -1,
     }
 }
