@@ -29,10 +29,10 @@ def is_parsed_text(schema: object) -> bool:
     """Return whether a dict is a parsed Avro record or JSON Schema, rather than a mapping of names to Arrow types."""
     if not isinstance(schema, dict):
         return False
-    is_union = isinstance(schema.get("oneOf"), list) or isinstance(schema.get("anyOf"), list)
     return (
-        is_union
+        any(isinstance(schema.get(keyword), list) for keyword in ("oneOf", "anyOf", "allOf"))
         or "$schema" in schema
+        or "$ref" in schema
         or (isinstance(schema.get("type"), str) and schema["type"] in ("record", "object"))
     )
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full, Limited};
-use hyper::header::{CONTENT_TYPE, PROXY_AUTHORIZATION};
+use hyper::header::{CONTENT_TYPE, PROXY_AUTHORIZATION, USER_AGENT};
 use hyper::http::uri::InvalidUri;
 use hyper::{HeaderMap, Request, Uri};
 use hyper_util::client::legacy::Client;
@@ -31,6 +31,8 @@ pub const MAX_TOKEN_RESPONSE_BYTES: usize = 1 << 20;
 const MAX_IDLE: usize = 8;
 /// Connections that have been idle for longer are not reused, because a NAT may have silently dropped them.
 const MAX_IDLE_TIME: Duration = Duration::from_secs(5);
+/// Some firewalls reject a request without a `User-Agent` header.
+const PRODUCT: &str = concat!("strandline/", env!("CARGO_PKG_VERSION"));
 
 /// An HTTP request got no response. The message starts with the address of the server.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -125,6 +127,9 @@ pub struct HttpRequestSpec<'a> {
 /// An HTTP/1.1 client that reuses its connections.
 pub struct HttpClient {
     client: Client<HttpConnector, Full<Bytes>>,
+    /// The process whose tasks serve the connections of `client`.
+    process_id: u32,
+    connector: HttpConnector,
     proxy: Option<HttpProxy>,
 }
 
@@ -137,16 +142,8 @@ impl fmt::Debug for HttpClient {
 impl HttpClient {
     /// Creates a client. `tls` is required for HTTPS.
     pub fn new(transport: SharedTransport, tls: Option<TlsClient>, proxy: Option<HttpProxy>) -> HttpClient {
-        let client = Client::builder(TokioExecutor::new())
-            .pool_timer(TokioTimer::new())
-            .pool_idle_timeout(MAX_IDLE_TIME)
-            .pool_max_idle_per_host(MAX_IDLE)
-            // Old servers and gateways send many headers, folded headers, and spaces before colons.
-            .http1_max_headers(1_000)
-            .http1_allow_obsolete_multiline_headers_in_responses(true)
-            .http1_allow_spaces_after_header_name_in_responses(true)
-            .build(HttpConnector { transport, tls, proxy: proxy.clone() });
-        HttpClient { client, proxy }
+        let connector = HttpConnector { transport, tls, proxy: proxy.clone() };
+        HttpClient { client: pooling_client(connector.clone()), process_id: std::process::id(), connector, proxy }
     }
 
     /// Sends a request and returns the response.
@@ -174,7 +171,7 @@ impl HttpClient {
         url: &HttpUrl,
         spec: HttpRequestSpec<'_>,
     ) -> Result<HttpClientResponse, Box<dyn Error + Send + Sync>> {
-        let mut request = Request::builder().method(spec.method).uri(url.to_uri()?);
+        let mut request = Request::builder().method(spec.method).uri(url.to_uri()?).header(USER_AGENT, PRODUCT);
         for (name, value) in spec.headers {
             request = request.header(*name, value);
         }
@@ -190,10 +187,25 @@ impl HttpClient {
             body = Bytes::copy_from_slice(bytes);
         }
 
-        let (head, body) = self.client.request(request.body(Full::new(body))?).await?.into_parts();
+        // A forked child inherits the pool's connections, but not the tasks that serve them.
+        let is_forked = std::process::id() != self.process_id;
+        let client = if is_forked { pooling_client(self.connector.clone()) } else { self.client.clone() };
+        let (head, body) = client.request(request.body(Full::new(body))?).await?.into_parts();
         let body = Limited::new(body, spec.max_response_bytes).collect().await?.to_bytes();
         Ok(HttpClientResponse { status: head.status.as_u16(), headers: head.headers, body })
     }
+}
+
+fn pooling_client(connector: HttpConnector) -> Client<HttpConnector, Full<Bytes>> {
+    Client::builder(TokioExecutor::new())
+        .pool_timer(TokioTimer::new())
+        .pool_idle_timeout(MAX_IDLE_TIME)
+        .pool_max_idle_per_host(MAX_IDLE)
+        // Old servers and gateways send many headers, folded headers, and spaces before colons.
+        .http1_max_headers(1_000)
+        .http1_allow_obsolete_multiline_headers_in_responses(true)
+        .http1_allow_spaces_after_header_name_in_responses(true)
+        .build(connector)
 }
 
 #[cfg(test)]

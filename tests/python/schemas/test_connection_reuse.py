@@ -1,6 +1,8 @@
 """The registry client reuses HTTP connections, replaces closed connections, and runs lookups concurrently."""
 
 import json
+import multiprocessing
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -70,3 +72,25 @@ def test_schemas_are_fetched_over_reused_connections(cluster: sl.Cluster, closes
     assert len(ports) >= 5
     # A connection returns to the pool in the background, so an immediate request can open another.
     assert len(set(ports)) > 1 if closes_silently else len(set(ports)) < len(ports)
+
+
+def test_requests_name_the_client(cluster: sl.Cluster) -> None:
+    agents = set()
+    with registry(lambda request: agents.add(request.headers["user-agent"])) as url:
+        round_trip(cluster, "named-client", url, [1])
+    assert agents == {f"strandline/{sl.__version__}"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="forks")
+def test_a_forked_worker_does_not_wait_for_its_parents_connection(cluster: sl.Cluster) -> None:
+    with registry(lambda _: None) as url, sl.connect(cluster.bootstrap_servers, schema_registry=url) as client:
+        with client.producer() as producer:
+            for schema_id in (1, 2):
+                producer.send("forked", bytes([0, 0, 0, 0, schema_id, 2 * schema_id]))
+        with client.consumer("forked", start="earliest", stop_at_end=True) as consumer:
+            first, second = consumer
+
+        # This leaves an idle connection in the pool.
+        assert first.decode() == {"n": 1}
+        with multiprocessing.get_context("fork").Pool(1) as pool:
+            assert pool.apply_async(sl.Message.decode, [second]).get(20) == {"n": 2}

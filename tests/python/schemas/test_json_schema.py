@@ -188,3 +188,16 @@ def test_maps_and_dates_round_trip_and_infinity_fails_its_row(topic: Subject) ->
     [(_, error)] = try_send_table(topic.producer, topic.topic, table, value_format="json-schema").failed
     assert "infinite" in str(error)
     assert topic.rows() == [{"map": [("a", 1), ("b", 2)], "day": date(1970, 1, 1), "x": [0.5]}]
+
+
+@pytest.mark.parametrize(
+    ("schema", "value"),
+    [
+        (with_x({"type": "string", "pattern": "^https?://.{1,2000}$"}), {"x": "https://shop.test/tea"}),
+        (with_x({"type": "string", "pattern": r"^\p{Lu}[\p{L} .'-]{1,49}$"}), {"x": "Åre"}),
+        ({"$defs": {"Part": with_x({"$ref": "#/$defs/Part"})}, "$ref": "#/$defs/Part"}, {"x": {"x": {}}}),
+    ],
+    ids=["long repetition", "repeated Unicode class", "recursive model"],
+)
+def test_valid_schemas_accept_their_values(topic: Subject, schema: dict[str, Any], value: dict[str, Any]) -> None:
+    assert topic.producer.send(topic.topic, value, value_format="json-schema", schema=schema).result().offset == 0

@@ -18,8 +18,8 @@ use crate::error::SchemaViolation;
 
 /// The URI of a schema's own document. References are resolved against it.
 const BASE_URI: &str = "registry:///";
-/// The maximum size of a compiled pattern, in bytes.
-const MAX_PATTERN_BYTES: usize = 1 << 20;
+/// The maximum size of a compiled pattern, in bytes. Each repetition of a class such as `\p{L}` takes about 50 kB.
+const MAX_PATTERN_BYTES: usize = 32 << 20;
 
 /// The keywords introduced after draft 7.
 const NEWER: [&str; 6] = [
