@@ -82,11 +82,19 @@ async fn bind(host: &str, port: u16) -> io::Result<TcpListener> {
         };
     }
 
+    listen_on_first(lookup_host((host, port)).await?.collect())
+}
+
+/// Listens on the first of a host's addresses that this machine has. As in Kafka, IPv4 comes first, because many clients
+/// try nothing else for `localhost`.
+fn listen_on_first(mut addresses: Vec<SocketAddr>) -> io::Result<TcpListener> {
+    addresses.sort_by_key(SocketAddr::is_ipv6);
     let mut last_error = no_address();
-    for address in lookup_host((host, port)).await? {
+    for address in addresses {
         match listen(address) {
-            Ok(listener) => return Ok(listener),
-            Err(error) => last_error = error,
+            // Another address would leave two servers behind one host name and port.
+            Err(error) if error.kind() != io::ErrorKind::AddrInUse => last_error = error,
+            result => return result,
         }
     }
     Err(last_error)
@@ -279,6 +287,15 @@ mod tests {
     fn acceptor() -> TcpAcceptor {
         let listener = listen((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
         TcpAcceptor { listener, wrap: |connection| Box::new(connection) }
+    }
+
+    #[tokio::test]
+    async fn a_host_with_both_address_families_listens_on_ipv4() {
+        let localhost = |port| vec![(Ipv6Addr::LOCALHOST, port).into(), (Ipv4Addr::LOCALHOST, port).into()];
+        let listener = listen_on_first(localhost(0)).unwrap();
+        let address = listener.local_addr().unwrap();
+        assert_eq!(address.ip(), Ipv4Addr::LOCALHOST);
+        assert_eq!(listen_on_first(localhost(address.port())).unwrap_err().kind(), io::ErrorKind::AddrInUse);
     }
 
     #[tokio::test]
