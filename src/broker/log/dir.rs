@@ -56,7 +56,7 @@ pub struct LogDir {
     root: PathBuf,
     file_cache: FileCache,
     /// Declared before `lock`, so that its files are closed before another broker can open the directory.
-    pub(super) journal: Journal,
+    pub(super) journal: Arc<Journal>,
     lock: Box<dyn FileLock>,
     name_rules: FileNameRules,
     was_clean: bool,
@@ -121,7 +121,7 @@ impl LogDir {
         let mut dir = LogDir {
             root: root.to_owned(),
             file_cache,
-            journal: Journal::new(fs.clone(), root),
+            journal: Arc::new(Journal::new(fs.clone(), root)),
             lock,
             name_rules: FileNameRules::detect_beside(fs.as_ref(), &lock_path)
                 .map_err(StorageError::io("reading", root))?,
@@ -178,19 +178,6 @@ impl LogDir {
     /// The cache of open files.
     pub fn file_cache(&self) -> &FileCache {
         &self.file_cache
-    }
-
-    /// The journal that all logs in the directory share.
-    pub fn journal(&self) -> &Journal {
-        &self.journal
-    }
-
-    /// Removes the journal, once every open log has been closed and synced.
-    ///
-    /// # Errors
-    /// File system errors.
-    pub fn remove_journal(&self) -> Result<(), StorageError> {
-        self.journal.remove()
     }
 
     /// The volume's rules for comparing directory names.
@@ -400,7 +387,7 @@ impl LogDir {
         config: LogConfig,
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), StorageError> {
-        Log::open(self.options(partition, config, now))
+        self.open_journaled(self.options(partition, config, now))
     }
 
     /// Like [`LogDir::open_log`], but opens the log in `dir` instead of the partition's usual directory.
@@ -429,7 +416,7 @@ impl LogDir {
         now: Timestamp,
     ) -> Result<(Log, RecoveryReport), StorageError> {
         SegmentCheckpoint::remove(self.fs(), &self.path_of(&partition))?;
-        Log::open(LogOptions { was_clean: false, ..self.options(partition, config, now) })
+        self.open_journaled(LogOptions { was_clean: false, ..self.options(partition, config, now) })
     }
 
     fn options(&self, partition: TopicPartition, config: LogConfig, now: Timestamp) -> LogOptions {
@@ -474,7 +461,8 @@ impl LogDir {
 
         check_partition_dir(self.fs(), &options.dir).map_err(StorageError::io("opening", &options.dir))?;
         ownership::check_available(self.fs(), &options.dir, Some(topic_id))?;
-        let (log, _) = Log::open(options)?;
+        self.revoke_previous_log(&options.partition)?;
+        let (log, _) = self.open_journaled(options)?;
         log.set_topic_id(topic_id)?;
         Ok(log)
     }

@@ -5,12 +5,13 @@
 //! point, because recovery rebuilds everything else from the batches.
 //!
 //! The journal only extends the segment that the last sync has covered, so it never has to create a file. Its entries
-//! carry the log's *journal key*, a random number that names an empty file in the log's directory. They are replayed
-//! only while that file exists. Its name ends in `.deleted`, so any broker removes it when it opens the log, including
-//! Apache Kafka and earlier releases.
+//! carry the log's *journal key*, a random number, and are replayed unless the journal records the key's revocation.
+//!
+//! The key also names an empty file in the log's directory. Its name ends in `.deleted`, so any broker removes it when
+//! it opens the log, including Apache Kafka. While the file exists, nothing else has written to the log.
 //!
 //! Crash: a key is durable before its first entry is written. Before segments are truncated or replaced, the journaled
-//! bytes are synced and the key is durably removed, so the journal cannot bring the old bytes back.
+//! bytes are synced and the key is revoked.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,7 +32,7 @@ const MAX_JOURNALED_BYTES: u64 = 64 << 10;
 /// Earlier releases only remove files whose names they know, so a key's file is named like a removed segment.
 const KEY_SUFFIX: &str = ".log.part.deleted";
 
-/// Returns the path of the file that makes a journal key valid for the log in `dir`.
+/// Returns the path of the file that is named after a journal key of the log in `dir`.
 pub(crate) fn key_path(dir: &Path, key: u64) -> PathBuf {
     segment::path(dir, key.cast_signed(), KEY_SUFFIX)
 }
@@ -200,20 +201,25 @@ impl Log {
 
     /// Cancels the log's journal entries. Call it before segments are truncated or replaced.
     pub(super) fn revoke_journal_key(&mut self) -> Result<(), StorageError> {
-        let Some(link) = &self.journal_link else { return Ok(()) };
-        let path = key_path(&self.dir, link.key);
-
         if let Some(segment) = self.journaled_segment().cloned() {
             segment.sync().inspect_err(|error| self.has_failed |= matches!(error, StorageError::SyncFailed { .. }))?;
         }
 
-        // From here on, the key may be gone, so it must not be used again. If it may also remain, a later truncation
-        // could not cancel its entries.
-        self.journal_link = None;
+        // From here on, the key may be revoked, so it must not be used again. If it may also remain valid, a later
+        // truncation could not cancel its entries.
+        let Some(link) = self.journal_link.take() else { return Ok(()) };
+        self.revoke_link(&link).inspect_err(|_| self.has_failed = true)
+    }
+
+    fn revoke_link(&self, link: &JournalLink) -> Result<(), StorageError> {
+        if let Some(journal) = self.journal.upgrade() {
+            journal.revoke(&link.dir_name)?;
+        }
+
+        // Earlier releases replay the entries of any key that still has its file.
+        let path = key_path(&self.dir, link.key);
         let fs = self.file_cache.fs().as_ref();
-        let removed = remove_if_exists(fs, &path).and_then(|()| fs.sync_dir(&self.dir));
-        self.has_failed |= removed.is_err();
-        removed.map_err(StorageError::io("removing", &path))
+        remove_if_exists(fs, &path).and_then(|()| fs.sync_dir(&self.dir)).map_err(StorageError::io("removing", &path))
     }
 
     /// Returns the only segment whose stored records may be missing from its file after a power loss.

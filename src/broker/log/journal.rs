@@ -14,15 +14,18 @@
 //! Apache Kafka and earlier releases can open the directory.
 //!
 //! Crash: an entry names a byte range of a segment, so replaying it again, or out of order, is harmless. It applies
-//! only while its log has the same journal key (`durability.rs`). A file is reused only after all of its segments have
-//! been synced.
+//! unless its journal key was revoked (`revocation.rs`). A file is reused only after all of its segments have been
+//! synced. File IDs increase, and the older file is always removed first, so a revocation outlives the entries that it
+//! cancels.
 
 pub mod format;
 pub(crate) mod replay;
+mod revocation;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, MutexGuard};
@@ -56,8 +59,11 @@ pub struct Journal {
     root: PathBuf,
     first_file_bytes: u64,
     max_file_bytes: u64,
-    /// Locked for the duration of a round. Lock this before `next_file`.
+    last_file_id: AtomicU64,
+    /// Locked for the duration of a round. Lock this before the other fields.
     writer: Mutex<JournalWriter>,
+    /// The previous active file, until it is reused. Locked for the duration of a preparation.
+    used_file: Mutex<Option<JournalFile>>,
     next_file: Mutex<NextFile>,
 }
 
@@ -67,6 +73,8 @@ struct JournalWriter {
     buffer: Vec<u8>,
     /// Whether an entry has found no space since the active file was last replaced.
     has_overflowed: bool,
+    /// The unrevoked journal key of each log directory that has entries in either file.
+    journaled_keys: HashMap<String, u64>,
 }
 
 #[derive(Debug)]
@@ -85,8 +93,7 @@ struct JournalFile {
 /// The state of the file that replaces the active one.
 #[derive(Debug)]
 enum NextFile {
-    /// The file must be prepared. It is `None` if it does not exist yet.
-    Used(Option<JournalFile>),
+    Unprepared,
     Preparing,
     Ready(JournalFile),
 }
@@ -113,7 +120,6 @@ pub struct JournalRound<'a> {
 #[derive(Debug)]
 #[must_use = "no other file is prepared until this one is"]
 pub struct JournalPreparation {
-    used: Option<JournalFile>,
     len: u64,
 }
 
@@ -124,8 +130,10 @@ impl Journal {
             root: root.to_owned(),
             first_file_bytes: FIRST_FILE_BYTES,
             max_file_bytes: MAX_FILE_BYTES,
+            last_file_id: AtomicU64::new(random::in_range(0..=u64::MAX / 2)),
             writer: Mutex::default(),
-            next_file: Mutex::new(NextFile::Used(None)),
+            used_file: Mutex::default(),
+            next_file: Mutex::new(NextFile::Unprepared),
         }
     }
 
@@ -145,27 +153,37 @@ impl Journal {
         }
 
         let mut next_file = self.next_file.lock();
-        let NextFile::Used(used) = &mut *next_file else { return None };
-        let used = used.take();
+        if !matches!(*next_file, NextFile::Unprepared) {
+            return None;
+        }
         *next_file = NextFile::Preparing;
 
         let len = writer.file.as_ref().map_or(self.first_file_bytes, |active| self.max_file_bytes.min(4 * active.len));
-        Some(JournalPreparation { used, len })
+        Some(JournalPreparation { len })
     }
 
     /// Removes the journal's files. Every log must have been closed and synced.
     pub(super) fn remove(&self) -> Result<(), StorageError> {
         let mut writer = self.writer.lock();
-        let next = match std::mem::replace(&mut *self.next_file.lock(), NextFile::Used(None)) {
-            NextFile::Used(file) => file,
-            NextFile::Ready(file) => Some(file),
-            NextFile::Preparing => None,
-        };
+        self.remove_file(&mut self.used_file.lock())?;
+        self.remove_file(&mut writer.file)?;
+        writer.journaled_keys.clear();
 
-        for JournalFile { id, .. } in writer.file.take().into_iter().chain(next) {
-            let path = self.path(id);
-            remove_if_exists(self.fs.as_ref(), &path).map_err(StorageError::io("removing", &path))?;
+        match std::mem::replace(&mut *self.next_file.lock(), NextFile::Unprepared) {
+            NextFile::Ready(file) => self.remove_file(&mut Some(file)),
+            NextFile::Unprepared | NextFile::Preparing => Ok(()),
         }
+    }
+
+    /// Durably removes the file in `slot`, if there is one. After a failure, the file stays in `slot`.
+    fn remove_file(&self, slot: &mut Option<JournalFile>) -> Result<(), StorageError> {
+        let Some(file) = slot else { return Ok(()) };
+        file.has_failed = true;
+
+        let path = self.path(file.id);
+        let removed = remove_if_exists(self.fs.as_ref(), &path).and_then(|()| self.fs.sync_dir(&self.root));
+        removed.map_err(StorageError::io("removing", &path))?;
+        *slot = None;
         Ok(())
     }
 
@@ -176,12 +194,13 @@ impl Journal {
     /// Returns an empty file of about `len` bytes. The segments of `used` must have been synced.
     fn create_file(
         &self,
-        used: Option<JournalFile>,
+        used: Option<&JournalFile>,
         len: u64,
         should_stop: &dyn Fn() -> bool,
     ) -> Result<JournalFile, StorageError> {
         let fs = self.fs.as_ref();
-        let id = random::in_range(1..=u64::MAX);
+        let increment = random::in_range(1..=u64::from(u32::MAX));
+        let id = self.last_file_id.fetch_add(increment, Ordering::Relaxed) + increment;
         let path = self.path(id);
 
         let create = || {
@@ -195,7 +214,11 @@ impl Journal {
             let file = fs.open(&path, OpenMode::Create)?;
             let len = extend_with_zeros(file.as_ref(), len, should_stop)?;
             fs.sync_dir(&self.root)?;
-            Ok(JournalFile { id, file, len, position: 0, has_failed: false, segments: HashMap::new() })
+
+            // Under its previous name, the file would look damaged after this write, so the rename is synced first.
+            let mut file = JournalFile { id, file, len, position: 0, has_failed: false, segments: HashMap::new() };
+            file.write_round(&mut [0; ROUND_HEADER_LEN])?;
+            Ok(file)
         };
 
         create().map_err(|error: io::Error| {
@@ -203,6 +226,24 @@ impl Journal {
             let _ = remove_if_exists(fs, &path);
             StorageError::io("preparing", &path)(error)
         })
+    }
+}
+
+impl JournalFile {
+    /// Completes the header of `round`, and appends and syncs it.
+    fn write_round(&mut self, round: &mut [u8]) -> io::Result<()> {
+        format::finish_round(round, self.id);
+        let written = self.file.write_at(self.position, &mut [IoSlice::new(round)]);
+        written.and_then(|()| self.file.sync()).inspect_err(|_| self.has_failed = true)?;
+
+        self.position += round.len() as u64;
+        Ok(())
+    }
+
+    /// Returns the segments that have entries in this file. A segment that no longer exists was synced before it left
+    /// its log, or its log has been removed.
+    fn live_segments(&self) -> Vec<Arc<Segment>> {
+        self.segments.values().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -237,7 +278,9 @@ impl JournalRound<'_> {
             }
         }
 
-        let JournalWriter { file: Some(file), buffer, .. } = &mut *self.writer else { return RoundEntry::NeedsSync };
+        let JournalWriter { file: Some(file), buffer, journaled_keys, .. } = &mut *self.writer else {
+            return RoundEntry::NeedsSync;
+        };
         let previous_len = buffer.len();
         let bytes = format::put_entry(buffer, &tail.target, tail.len);
         // A sync needs no read, and reports a file that cannot be opened.
@@ -246,7 +289,10 @@ impl JournalRound<'_> {
             return RoundEntry::NeedsSync;
         }
 
-        file.segments.entry((tail.target.key, tail.target.base_offset)).or_insert_with(|| Arc::downgrade(tail.segment));
+        file.segments.entry((tail.target.key, tail.target.base_offset)).or_insert_with(|| {
+            journaled_keys.insert(tail.target.dir_name.to_owned(), tail.target.key);
+            Arc::downgrade(tail.segment)
+        });
         RoundEntry::Added(tail.records)
     }
 
@@ -255,23 +301,20 @@ impl JournalRound<'_> {
     /// # Errors
     /// The round's records are not stored. The write is never repeated, but their segments can still be synced.
     pub fn commit(mut self) -> Result<(), StorageError> {
+        self.write()
+    }
+
+    fn write(&mut self) -> Result<(), StorageError> {
         if self.is_empty() {
             return Ok(());
         }
-        let JournalWriter { file: Some(active), buffer, has_overflowed } = &mut *self.writer else {
+        let JournalWriter { file: Some(active), buffer, has_overflowed, .. } = &mut *self.writer else {
             unreachable!("a round with entries has a file")
         };
 
-        format::finish_round(buffer, active.id);
-        let written = active.file.write_at(active.position, &mut [IoSlice::new(buffer)]);
-        if let Err(error) = written.and_then(|()| active.file.sync()) {
-            active.has_failed = true;
-            *has_overflowed = true;
-            return Err(StorageError::io("writing", &self.journal.path(active.id))(error));
-        }
-
-        active.position += buffer.len() as u64;
-        Ok(())
+        let written = active.write_round(buffer);
+        *has_overflowed |= written.is_err();
+        written.map_err(|error| StorageError::io("writing", &self.journal.path(active.id))(error))
     }
 
     fn is_empty(&self) -> bool {
@@ -287,17 +330,37 @@ impl JournalRound<'_> {
     /// Replaces the active file, if the next one is ready.
     fn use_next_file(&mut self) {
         let mut next_file = self.journal.next_file.lock();
-        *next_file = match std::mem::replace(&mut *next_file, NextFile::Preparing) {
-            NextFile::Ready(file) => {
-                self.writer.has_overflowed = false;
-                NextFile::Used(self.writer.file.replace(file))
+        let file = match std::mem::replace(&mut *next_file, NextFile::Unprepared) {
+            NextFile::Ready(file) => file,
+            other => {
+                *next_file = other;
+                return;
             }
-            other => other,
         };
+        drop(next_file);
+
+        let used = self.writer.file.replace(file);
+        let used_keys: HashSet<u64> = used.iter().flat_map(|used| used.segments.keys()).map(|(key, _)| *key).collect();
+        self.writer.journaled_keys.retain(|_, key| used_keys.contains(key));
+        self.writer.has_overflowed = false;
+        *self.journal.used_file.lock() = used;
     }
 }
 
 impl LogDir {
+    /// The journal that all logs in the directory share.
+    pub fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    /// Removes the journal, once every open log has been closed and synced.
+    ///
+    /// # Errors
+    /// File system errors.
+    pub fn remove_journal(&self) -> Result<(), StorageError> {
+        self.journal.remove()
+    }
+
     /// Prepares the journal's next file, which may be slow. The file stays smaller if `should_stop` returns `true`.
     ///
     /// # Errors
@@ -307,24 +370,32 @@ impl LogDir {
         preparation: JournalPreparation,
         should_stop: &dyn Fn() -> bool,
     ) -> Result<(), StorageError> {
-        let journal = self.journal();
-        let JournalPreparation { used, len } = preparation;
-        if let Some(Err(error)) = used.as_ref().map(|used| self.sync_journaled_segments(used)) {
-            *journal.next_file.lock() = NextFile::Used(used);
-            return Err(error);
-        }
-
-        let (next_file, result) = match journal.create_file(used, len, should_stop) {
+        let (next_file, result) = match self.reuse_journal_file(preparation.len, should_stop) {
             Ok(file) => (NextFile::Ready(file), Ok(())),
-            Err(error) => (NextFile::Used(None), Err(error)),
+            Err(error) => (NextFile::Unprepared, Err(error)),
         };
-        *journal.next_file.lock() = next_file;
+        *self.journal().next_file.lock() = next_file;
         result
     }
 
+    fn reuse_journal_file(&self, len: u64, should_stop: &dyn Fn() -> bool) -> Result<JournalFile, StorageError> {
+        let journal = self.journal();
+        let mut used_file = journal.used_file.lock();
+        if let Some(used) = &*used_file {
+            self.sync_journaled_segments(used)?;
+        }
+
+        let created = journal.create_file(used_file.as_ref(), len, should_stop);
+        match &mut *used_file {
+            // The file may still exist under its previous name, and must not outlive the revocations of its entries.
+            Some(used) if created.is_err() => used.has_failed = true,
+            used => *used = None,
+        }
+        created
+    }
+
     fn sync_journaled_segments(&self, used: &JournalFile) -> Result<(), StorageError> {
-        // A segment that no longer exists was synced before it left its log, or its log has been removed.
-        let segments: Vec<Arc<Segment>> = used.segments.values().filter_map(Weak::upgrade).collect();
+        let segments = used.live_segments();
         if segments.len() <= MAX_INDIVIDUAL_SYNCS {
             return segments.iter().try_for_each(|segment| segment.sync());
         }
@@ -337,13 +408,13 @@ impl LogDir {
     #[cfg(any(test, feature = "test-util"))]
     #[must_use]
     pub fn with_journal_file_bytes(mut self, bytes: u64) -> LogDir {
-        self.journal.first_file_bytes = bytes / 2;
-        self.journal.max_file_bytes = bytes;
+        let journal = Journal::new(self.journal.fs.clone(), self.root());
+        self.journal = Arc::new(Journal { first_file_bytes: bytes / 2, max_file_bytes: bytes, ..journal });
         self
     }
 }
 
-/// Returns the IDs and paths of the journal files in `root`, sorted.
+/// Returns the IDs and paths of the journal files in `root`, oldest first.
 pub(crate) fn list_files(fs: &dyn FileSystem, root: &Path) -> Result<Vec<(u64, PathBuf)>, StorageError> {
     let entries = fs.list(root).map_err(StorageError::io("listing", root))?;
     let mut files = Vec::new();

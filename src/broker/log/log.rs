@@ -10,7 +10,7 @@
 //! [`recovery`](super::recovery) (opening).
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
@@ -20,6 +20,7 @@ use super::config::LogConfig;
 use super::durability::JournalLink;
 use super::error::StorageError;
 use super::fs::file_cache::FileCache;
+use super::journal::Journal;
 use super::leader_epoch::LeaderEpochs;
 use super::manifest::ManifestState;
 use super::page_cache::LogReaderPositions;
@@ -59,6 +60,8 @@ pub struct Log {
     pub(super) stored_end: Offset,
     /// No transactional batch or marker follows this offset.
     pub(super) transactional_end: Offset,
+    /// The journal of the data directory that opened this log.
+    pub(super) journal: Weak<Journal>,
     pub(super) journal_link: Option<JournalLink>,
     /// Whether the log is in an object store, where only an upload stores records.
     pub(super) is_remote: bool,

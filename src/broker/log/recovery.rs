@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use parking_lot::RwLock;
 use strandline_common::ids::Offset;
@@ -241,6 +241,7 @@ impl LogLoader {
             recovery_point,
             stored_end: recovery_point,
             transactional_end: log_end,
+            journal: Weak::new(),
             journal_link: None,
             is_remote,
             // After an unclean shutdown, earlier removals and truncations may still be unsynced.

@@ -8,6 +8,9 @@
 //! file's name. It changes whenever the file is reused, so neither an old round nor a user's record can pass for a
 //! current round.
 //!
+//! An empty entry at position 0 is a *revocation*: it cancels all entries with its journal key. A file starts with a
+//! round without entries. Earlier releases wrote neither, and revoked a key only by removing its file.
+//!
 //! Crash: a round is written only after the previous one was synced, so only the last round can be torn. An invalid
 //! round before a valid one is therefore damage.
 
@@ -41,6 +44,10 @@ pub struct JournalTarget<Name> {
 pub struct JournalContents {
     /// The entries, oldest first.
     pub entries: Vec<(JournalTarget<String>, Bytes)>,
+    /// The journal keys whose entries must not be replayed.
+    pub revoked_keys: Vec<u64>,
+    /// Whether the file's writer records every revocation.
+    pub records_revocations: bool,
     /// The position of the first invalid round that precedes a valid one.
     pub damaged_at: Option<usize>,
 }
@@ -74,6 +81,11 @@ pub fn put_entry<'a>(round: &'a mut Vec<u8>, target: &JournalTarget<&str>, len: 
     &mut round[start..]
 }
 
+/// Appends the revocation of a log's journal key to `round`.
+pub(super) fn put_revocation(round: &mut Vec<u8>, dir_name: &str, key: u64) {
+    put_entry(round, &JournalTarget { dir_name, key, base_offset: 0, position: 0 }, 0);
+}
+
 /// Fills in the header of `round`.
 pub fn finish_round(round: &mut [u8], file_id: u64) {
     let len = (round.len() - ROUND_HEADER_LEN) as u32;
@@ -100,7 +112,8 @@ pub fn decode(bytes: &Bytes, file_id: u64) -> JournalContents {
         };
 
         search_start = start + ROUND_HEADER_LEN + body.len();
-        let is_well_formed = decode_entries(body, &mut contents.entries).is_some();
+        contents.records_revocations |= body.is_empty();
+        let is_well_formed = decode_entries(body, &mut contents).is_some();
         if start > valid_end || !is_well_formed {
             contents.damaged_at.get_or_insert(valid_end);
         }
@@ -117,7 +130,7 @@ fn round_body(mut bytes: Bytes) -> Option<Bytes> {
     (crc32c::crc32c(&covered) == crc).then(|| covered.slice(4..))
 }
 
-fn decode_entries(mut body: Bytes, entries: &mut Vec<(JournalTarget<String>, Bytes)>) -> Option<()> {
+fn decode_entries(mut body: Bytes, contents: &mut JournalContents) -> Option<()> {
     while !body.is_empty() {
         let name_len = body.try_get_u16().ok()?;
         let dir_name = String::from_utf8(take(&mut body, name_len.into())?.into()).ok()?;
@@ -134,7 +147,11 @@ fn decode_entries(mut body: Bytes, entries: &mut Vec<(JournalTarget<String>, Byt
         if !fits_segment || !is_partition_name(&target.dir_name) {
             return None;
         }
-        entries.push((target, bytes));
+        if target.position == 0 && bytes.is_empty() {
+            contents.revoked_keys.push(target.key);
+        } else {
+            contents.entries.push((target, bytes));
+        }
     }
     Some(())
 }
@@ -199,7 +216,7 @@ mod tests {
     fn an_entry_cannot_name_a_path_outside_the_data_directory() {
         for name in ["../flights-0", "/flights-0", "C:flights-0", "..", ""] {
             let contents = decode(&round(FILE_ID, name, b"batch").into(), FILE_ID);
-            assert_eq!(contents, JournalContents { entries: Vec::new(), damaged_at: Some(0) }, "{name}");
+            assert_eq!(contents, JournalContents { damaged_at: Some(0), ..JournalContents::default() }, "{name}");
         }
     }
 }

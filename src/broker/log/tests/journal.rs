@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{TopicPartition, Uuid};
 
-use super::{NOW, all, batch};
+use super::{NOW, all, batch, remove_deleted_files};
 use crate::fs::faulty::{DiskFault, DiskFaultKind, DiskFaults};
 use crate::fs::memory::{MemoryFs, MemoryFsFault};
 use crate::fs::{FileSystem, SharedFs};
@@ -196,7 +196,7 @@ fn damage_before_a_valid_round_is_reported_and_the_later_records_are_set_aside()
     let image = lose_unsynced_data(&fs);
     image.damage(&journal_files(&image)[0], 100);
     let read_only = ReadOnlyDataDir::open(Arc::new(image.clone()), Path::new(ROOT)).unwrap();
-    assert!(read_only.journal_damage().unwrap()[0].contains("is damaged at byte 0"));
+    assert!(read_only.journal_damage().unwrap()[0].contains("is damaged at byte 16"));
 
     assert_eq!(recovered_values(&image), ["first"]);
     let has_file =
@@ -217,8 +217,65 @@ fn a_journal_that_is_older_than_its_log_is_ignored() {
     log.append_as_leader(batch(&["newer"]), 1, NOW).unwrap();
     drop(log);
 
+    let read_only = ReadOnlyDataDir::open(shared, Path::new(ROOT)).unwrap();
+    assert!(read_only.journal_damage().unwrap()[0].contains("other software has changed that log"));
     assert_eq!(recovered_values(&image), ["first", "newer"]);
     assert_eq!(journal_files(&image), Vec::<PathBuf>::new());
+}
+
+#[test]
+fn a_missing_key_file_cancels_no_record() {
+    let fs = MemoryFs::new();
+    let (dir, mut logs) = start(&fs, 1);
+    journal(&dir, &mut logs, "third").unwrap();
+
+    let image = lose_unsynced_data(&fs);
+    remove_deleted_files(&image, Path::new(ROOT));
+    assert_eq!(recovered_values(&image), ["first", "second", "third"]);
+}
+
+#[test]
+fn truncated_records_stay_removed_even_if_the_journal_cannot_be_written() {
+    for has_journal_failed in [false, true] {
+        let fs = MemoryFs::new();
+        let (dir, mut logs) = start(&fs, 2);
+        journal(&dir, &mut logs, "third").unwrap();
+        if has_journal_failed {
+            fail_once(&fs, 1);
+            assert!(journal(&dir, &mut logs[..1], "unacknowledged").is_err());
+        }
+        logs[0].truncate_to(1, NOW).unwrap();
+
+        let image = lose_unsynced_data(&fs);
+        assert_eq!(recovered_values(&image), ["first"]);
+        let (other_log, _) = open_dir(&image).open_log(TopicPartition::new("flights", 1), config(), NOW).unwrap();
+        assert_eq!(other_log.log_end_offset(), 2);
+    }
+}
+
+#[test]
+fn the_records_of_a_deleted_log_are_not_replayed_into_its_successor() {
+    let fs = MemoryFs::new();
+    let (dir, mut logs) = start(&fs, 1);
+    journal(&dir, &mut logs, "third").unwrap();
+    dir.delete_log(&mut logs[0]).unwrap().delete().unwrap();
+
+    let mut log = dir.create_log(TopicPartition::new("flights", 0), Uuid([8; 16]), config(), NOW).unwrap();
+    log.append_as_leader(batch(&["first"]), 0, NOW).unwrap();
+    sync(&mut log).unwrap();
+    assert_eq!(recovered_values(&lose_unsynced_data(&fs)), ["first"]);
+}
+
+#[test]
+fn records_that_a_reopened_log_has_truncated_stay_removed() {
+    let fs = MemoryFs::new();
+    let (dir, mut logs) = start(&fs, 1);
+    journal(&dir, &mut logs, "third").unwrap();
+    drop(logs);
+
+    let (mut log, _) = dir.open_log(TopicPartition::new("flights", 0), config(), NOW).unwrap();
+    log.truncate_to(1, NOW).unwrap();
+    assert_eq!(recovered_values(&lose_unsynced_data(&fs)), ["first"]);
 }
 
 #[test]

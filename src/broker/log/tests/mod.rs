@@ -118,3 +118,13 @@ pub(super) fn all(log: &Log) -> Vec<(Offset, String)> {
         offset = last + 1;
     }
 }
+
+/// Removes the `*.deleted` files of all logs in a data directory, as Kafka's operators do to free disk space.
+fn remove_deleted_files(fs: &dyn crate::fs::FileSystem, root: &std::path::Path) {
+    for log_dir in fs.list(root).unwrap().into_iter().filter(|entry| entry.is_dir) {
+        let log_dir = root.join(log_dir.name);
+        for entry in fs.list(&log_dir).unwrap().into_iter().filter(|entry| entry.name.ends_with(".deleted")) {
+            fs.remove_file(&log_dir.join(entry.name)).unwrap();
+        }
+    }
+}

@@ -244,6 +244,9 @@ impl World {
             // The step's last operation is covered as the start of the next step.
             for at in before.operations..after.operations {
                 let mut disk = self.fs.crash(at, &mut self.choose);
+                if at % 2 == 0 {
+                    super::remove_deleted_files(&disk, Path::new(ROOT));
+                }
                 let read_only = ReadOnlyDataDir::open(Arc::new(disk.clone()), Path::new(ROOT)).unwrap();
                 assert_eq!(read_only.journal_damage().unwrap(), [""; 0], "after operation {at}");
                 let unrecovered_logs = read_only.open_topic(TOPIC).unwrap();
