@@ -52,6 +52,9 @@ pub struct LogConfig {
     /// Whether `write_caching` also applies to transactions, because their coordinator caches its log too. A coordinator
     /// that has durably ended a transaction would never replace its lost records or markers.
     pub caches_transactions: bool,
+    /// Whether `acks=1` waits only for the leader, as in Kafka. Only the `write.caching` config enables this, whereas a
+    /// temporary cluster always sets `write_caching`.
+    pub acknowledges_unreplicated: bool,
     /// `flush.messages`: with `write_caching`, acknowledgements wait once this many records are unstored.
     pub flush_messages: i64,
     /// `flush.ms`: with `write_caching`, how long a record may remain unstored.
@@ -122,6 +125,7 @@ impl Default for LogConfig {
             compression: None,
             write_caching: true,
             caches_transactions: true,
+            acknowledges_unreplicated: false,
             flush_messages: i64::MAX,
             flush_ms: i64::MAX,
             file_delete_delay_ms: 60_000,

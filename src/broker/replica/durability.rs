@@ -6,8 +6,8 @@
 //! | a follower | before it fetches again, because its fetch offset tells the leader what it has stored |
 //!
 //! The high watermark therefore passes a record only when every in-sync replica has stored it. That covers `acks=all`,
-//! the coordinators and all readers. Followers may fetch records that the leader has not stored yet, so that their
-//! syncs overlap.
+//! the coordinators and all readers. `acks=1` also waits for the in-sync replicas, unless the topic has
+//! `write.caching`. Followers may fetch records that the leader has not stored yet, so that their syncs overlap.
 //!
 //! [`group_commit`](super::group_commit) stores logs on a disk, and [`remote_dir`](super::remote_dir) in an object
 //! store.
@@ -160,7 +160,19 @@ impl Partition {
         (!inner.log.needs_storing()).then_some(false)
     }
 
-    /// Registers `waiter` to be woken when [`Partition::is_stored`] may have a result for `append`.
+    /// Returns whether enough replicas have stored an append to acknowledge it with `acks=1`.
+    pub fn satisfies_acks_one(&self, append: PendingProduceAck) -> bool {
+        let inner = self.inner.lock();
+        let ReplicaRole::Leading(leadership) = &inner.role else { return false };
+        let end = if inner.log.config().acknowledges_unreplicated {
+            inner.log.committable_end()
+        } else {
+            leadership.replicated_end()
+        };
+        inner.leadership_period == append.leadership_period && end >= append.offset
+    }
+
+    /// Registers `waiter` to be woken when an uncommitted `append` may [satisfy](Self::satisfies_acks_one) `acks=1`.
     pub fn wait_for_storage(&self, waiter: &Arc<PartitionWaiter>, append: PendingProduceAck) {
         self.store_waiters.add(waiter, append.offset);
     }

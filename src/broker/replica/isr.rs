@@ -14,6 +14,8 @@
 //!   `min.insync.replicas` (capped at the replica count) are in sync. It also waits for a caught-up follower that is
 //!   eligible to join the ISR. Otherwise a busy leader would be ahead of that follower at every fetch, and the follower
 //!   could never join.
+//! - **The replicated end** is the same, but also advances while too few replicas are in sync. Records before it are
+//!   acknowledged to `acks=1` producers, so a follower must reach it to join the ISR.
 //! - **A follower is caught up** while its fetch offset equals the leader's log end offset, so it stays in the ISR of
 //!   an idle partition without fetching. A follower that reaches the log end offset seen at its previous fetch counts
 //!   as caught up at the time of that fetch, so continuous appends do not evict it.
@@ -21,8 +23,8 @@
 //!   stale, the change may have been applied, so the request stays pending until the next image. After any other error,
 //!   the leader retries after a backoff.
 //!
-//! These rules are Kafka's (its `Partition`). [`slowness`] adds a faster way out of the ISR. Times come from a
-//! monotonic clock.
+//! Except for the replicated end, these rules are Kafka's (its `Partition`). [`slowness`] adds a faster way out of the
+//! ISR. Times come from a monotonic clock.
 
 mod slowness;
 
@@ -66,6 +68,8 @@ pub(super) struct LogEnds {
 pub(super) struct IsrUpdateOutcome {
     /// Whether the high watermark moved.
     pub(super) high_watermark_advanced: bool,
+    /// The new replicated end, if it moved beyond the high watermark.
+    pub(super) replicated_end: Option<Offset>,
     /// The ISR to request from the controller.
     pub(super) proposal: Option<IsrProposal>,
     /// Whether the low watermark (the smallest log start offset of all replicas) may have moved.
@@ -179,6 +183,7 @@ pub(super) struct LeaderState {
     log_end: Offset,
     committable_end: Offset,
     high_watermark: Offset,
+    replicated_end: Offset,
     /// The latest time that was passed in.
     now: Duration,
 }
@@ -210,6 +215,7 @@ impl LeaderState {
             log_end,
             committable_end,
             high_watermark,
+            replicated_end: high_watermark,
             now,
         };
 
@@ -337,8 +343,8 @@ impl LeaderState {
         follower.log_start = fetch.log_start;
 
         let proposal = self.maybe_expand_isr(fetch.node, eligible).or_else(|| self.retry_proposal());
-        let high_watermark_advanced = log_end_changed && self.advance_high_watermark(eligible).high_watermark_advanced;
-        Some(IsrUpdateOutcome { high_watermark_advanced, proposal, low_watermark_changed })
+        let effects = if log_end_changed { self.advance_high_watermark(eligible) } else { IsrUpdateOutcome::default() };
+        Some(IsrUpdateOutcome { proposal, low_watermark_changed, ..effects })
     }
 
     /// Proposes removing the followers that have lagged for longer than `max_lag`.
@@ -416,9 +422,10 @@ impl LeaderState {
     fn maybe_expand_isr(&mut self, node: NodeId, eligible: IsrEligibilityFn<'_>) -> Option<IsrProposal> {
         let follower = self.followers.iter().find(|follower| follower.node == node)?;
         // A new leader's high watermark may be stale, so any record before its epoch may already be committed.
-        let has_committed_records =
-            follower.log_end >= self.high_watermark && follower.log_end >= self.epoch_start_offset;
-        if !has_committed_records || self.isr.contains(&node) || !self.may_propose() || !may_join(follower, eligible) {
+        let has_acknowledged_records =
+            follower.log_end >= self.replicated_end && follower.log_end >= self.epoch_start_offset;
+        if !has_acknowledged_records || self.isr.contains(&node) || !self.may_propose() || !may_join(follower, eligible)
+        {
             return None;
         }
 
@@ -459,13 +466,8 @@ impl LeaderState {
         Some(pending_proposal.proposal.clone())
     }
 
-    /// Advances the high watermark as far as possible.
+    /// Advances the replicated end and the high watermark as far as possible.
     fn advance_high_watermark(&mut self, eligible: IsrEligibilityFn<'_>) -> IsrUpdateOutcome {
-        // Records count as committed only while at least `min.insync.replicas` are in sync.
-        if self.is_under_min_isr() {
-            return IsrUpdateOutcome::default();
-        }
-
         debug_assert!(!self.is_follower(self.local_id), "the leader is not its own follower");
         // Also wait for followers that are joining the ISR. Otherwise, a busy leader would always be ahead of them.
         let mut min_log_end = self.committable_end;
@@ -475,6 +477,13 @@ impl LeaderState {
             {
                 min_log_end = follower.log_end;
             }
+        }
+
+        let replicated_end = (min_log_end > self.replicated_end).then_some(min_log_end);
+        self.replicated_end = self.replicated_end.max(min_log_end);
+        // Records count as committed only while at least `min.insync.replicas` are in sync.
+        if self.is_under_min_isr() {
+            return IsrUpdateOutcome { replicated_end, ..IsrUpdateOutcome::default() };
         }
 
         let high_watermark_advanced = min_log_end > self.high_watermark;
@@ -533,6 +542,11 @@ impl LeaderState {
 
     pub(super) fn high_watermark(&self) -> Offset {
         self.high_watermark
+    }
+
+    /// Returns the offset before which all in-sync replicas have stored the records, however few they are.
+    pub(super) fn replicated_end(&self) -> Offset {
+        self.replicated_end
     }
 
     /// Returns the log end offset at the start of the leader epoch.

@@ -9,8 +9,8 @@
 //! | follower | its fetches from the leader ([`following`](super::following)) | with the leader's responses |
 //!
 //! Waiting requests are kept in three lists. Followers wait for the log to grow, consumers and acks=all produce requests
-//! for the high watermark, and acks=1 requests for the stored end. [`reading`](super::reading) serves followers and
-//! consumers.
+//! for the high watermark, and acks=1 requests for the stored or replicated end. [`reading`](super::reading) serves
+//! followers and consumers.
 
 mod append;
 
@@ -304,6 +304,9 @@ impl Partition {
             self.commit_waiters.wake_all();
         } else if effects.high_watermark_advanced {
             self.commit_waiters.wake(self.high_watermark());
+        }
+        if let Some(replicated_end) = effects.replicated_end {
+            self.store_waiters.wake(replicated_end);
         }
         if effects.high_watermark_advanced {
             // Followers need the new high watermark to serve their own readers.

@@ -47,6 +47,8 @@ const MIN_BURST_REQUEST_BYTES: usize = MAX_BURST_BYTES / 64;
 const MAX_COALESCED_RESPONSE_BYTES: usize = 4096;
 /// How long a connection may take to send its last responses when the broker stops.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a stopping broker lets a producer without idempotence read its last response.
+const LAST_RESPONSE_GRACE: Duration = Duration::from_millis(500);
 /// How long a client may take to disconnect after the broker has ended the stream. This is librdkafka's request
 /// timeout.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(60);
@@ -202,6 +204,8 @@ async fn process_requests<P: RequestPipeline>(
 
     let mut pipeline = P::default();
     let mut last_request_at = clock.monotonic();
+    // When the last request arrived, or the last delayed response was sent.
+    let mut last_active_at = last_request_at;
     let mut interruption =
         NextInterruption::new(broker.node(), connection, permit, max_idle.map(|idle| clock.sleep(idle)));
     // The offset of a fencing that the client may not know of.
@@ -227,6 +231,7 @@ async fn process_requests<P: RequestPipeline>(
             reply = next_reply(&mut pipeline), if !pipeline.is_empty() && open_burst.is_none() => {
                 let throttle_time = writer.send_reply(stream, reply, &mut pipeline).await?;
                 throttle = throttle_time.map(|duration| clock.sleep(duration)).or(throttle);
+                last_active_at = clock.monotonic();
             }
             () = wait_for_timer(&mut throttle) => throttle = None,
             frame = reader.next(stream), if throttle.is_none() && pipeline.may_read() => {
@@ -238,6 +243,7 @@ async fn process_requests<P: RequestPipeline>(
                 };
 
                 last_request_at = clock.monotonic();
+                last_active_at = last_request_at;
                 permit.touch(last_request_at);
 
                 let request_bytes = frame.len();
@@ -294,7 +300,14 @@ async fn process_requests<P: RequestPipeline>(
         }
     }
 
-    Box::pin(drain(&writer, stream, &mut pipeline)).await
+    let has_requests = !pipeline.is_empty();
+    Box::pin(drain(&writer, stream, &mut pipeline)).await?;
+
+    if connection.has_non_idempotent_batches() {
+        let silence = if has_requests { Duration::ZERO } else { clock.monotonic().saturating_sub(last_active_at) };
+        Box::pin(linger(&writer, stream, LAST_RESPONSE_GRACE.saturating_sub(silence))).await;
+    }
+    Ok(())
 }
 
 /// Polls a request as soon as it is read, so that appends happen in request order.
@@ -347,6 +360,21 @@ async fn drain(
     tokio::select! {
         result = send_all => result,
         () = writer.clock.sleep(DRAIN_TIMEOUT) => Ok(()),
+    }
+}
+
+/// Keeps the stream open for `duration` or until the client disconnects, and discards its requests. Some clients drop
+/// the responses that they read together with the end of the stream or a reset, and then repeat those batches.
+async fn linger(writer: &ResponseWriter<'_>, stream: &mut BoxStream, duration: Duration) {
+    if duration.is_zero() {
+        return;
+    }
+
+    let mut discarded = tokio::io::sink();
+    tokio::select! {
+        // An error only means that the connection is already closed.
+        _ = tokio::io::copy(stream, &mut discarded) => {}
+        () = writer.clock.sleep(duration) => {}
     }
 }
 

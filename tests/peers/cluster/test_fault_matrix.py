@@ -17,6 +17,8 @@ IDEMPOTENT = ("strandline", "java", "franz-go")
 # random broker, which may be the silent one, and opens one connection at a time. That can cost two more timeouts,
 # with Apache Kafka too.
 AIOKAFKA_TIMEOUTS = 4 * 40
+# A leader that is cut off does not answer a batch without idempotence until its request times out.
+AIOKAFKA_CUT_OFF = 2 * 40
 
 
 def all_clients(franz_go: Path) -> dict[str, list[str]]:
@@ -38,10 +40,8 @@ def check(outcome: Outcome, *, ours: float, others: float = 0, aiokafka: float |
     for (name, role), seconds in outcome.outages.items():
         assert seconds <= outcome.election + bounds.get(name, others), f"{name} {role}"
     for client in outcome.clients:
-        # aiokafka defaults to acks=1, which gives no durability guarantee if the leader fails.
-        if client.name == "aiokafka":
-            continue
-        assert not client.errors, client.name
+        # aiokafka fails a record whose request has timed out, instead of retrying it.
+        assert not client.errors or client.name == "aiokafka", client.name
         copies = {outcome.stored[value] for value in client.acknowledged}
         assert 0 not in copies, f"{client.name} lost a record"
         assert copies == {1} or client.name not in IDEMPOTENT, f"{client.name} duplicated a record"
@@ -52,7 +52,7 @@ def check(outcome: Outcome, *, ours: float, others: float = 0, aiokafka: float |
 def test_clients_resume_without_waiting_for_their_request_timeouts(tmp_path: Path, fault: str, franz_go: Path) -> None:
     clients = all_clients(franz_go) if fault in SIGNALED else python_clients("strandline")
     # The bounds are generous, to tolerate a busy machine.
-    check(measure(tmp_path, Ours, fault, clients), ours=15, others=40)
+    check(measure(tmp_path, Ours, fault, clients), ours=15, others=40, aiokafka=AIOKAFKA_CUT_OFF)
 
 
 @pytest.mark.alone
@@ -62,7 +62,7 @@ def test_clients_resume_without_waiting_for_their_request_timeouts(tmp_path: Pat
 def test_clients_resume_soon_after_the_election(tmp_path: Path, fault: str, franz_go: Path) -> None:
     outcome = measure(tmp_path, Ours, fault, all_clients(franz_go), limit=AIOKAFKA_TIMEOUTS + 20)
     if fault in SIGNALED:
-        check(outcome, ours=5, others=10)
+        check(outcome, ours=5, others=10, aiokafka=AIOKAFKA_CUT_OFF if fault == "cut-off" else None)
     else:
         check(outcome, ours=5, others=90, aiokafka=AIOKAFKA_TIMEOUTS)
 

@@ -35,7 +35,7 @@ def test_replicas_in_sync_have_no_lag(three: sl.Cluster) -> None:
 
 
 def test_follower_that_receives_no_fetch_responses_shows_lag(three: sl.Cluster) -> None:
-    topic = three.create_topic("t", replication_factor=3, min_insync_replicas=1)
+    topic = three.create_topic("t", replication_factor=3, min_insync_replicas=1, config={"write.caching": True})
     [partition] = topic.describe().partitions
     leader = partition.leader
     assert leader is not None

@@ -51,11 +51,16 @@ impl ConnectionUsage {
 }
 
 impl Connection {
+    /// Returns whether the client has sent a batch that a retry would duplicate.
+    pub fn has_non_idempotent_batches(&self) -> bool {
+        self.usage.has_non_idempotent_batches.load(Ordering::Relaxed)
+    }
+
     /// Returns whether to close this connection, so that its client learns of the fencing at `fencing_offset`.
     pub fn needs_refresh(&self, fencing_offset: Offset) -> bool {
         self.usage.metadata_offset.load(Ordering::Relaxed) < fencing_offset
             && self.usage.has_carried_records.load(Ordering::Relaxed)
-            && !self.usage.has_non_idempotent_batches.load(Ordering::Relaxed)
+            && !self.has_non_idempotent_batches()
             && self
                 .client_software
                 .get()

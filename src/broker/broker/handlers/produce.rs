@@ -6,7 +6,8 @@
 //!
 //! Rules
 //!   acks 0    no response; an error closes the connection, because there is no other way to report it
-//!   acks 1    the response is sent when the leader has stored the batch: `replica/durability.rs`
+//!   acks 1    the response is sent when the in-sync replicas have stored the batch, regardless of min.insync.replicas.
+//!             With write.caching, the leader alone suffices: `replica/durability.rs`
 //!   acks all  requires min.insync.replicas before the append (otherwise NOT_ENOUGH_REPLICAS). The response is sent
 //!             when the high watermark has passed the batch: NOT_ENOUGH_REPLICAS_AFTER_APPEND if fewer are in sync by
 //!             then, REQUEST_TIMED_OUT after timeout_ms. Later requests on the connection are handled during the wait

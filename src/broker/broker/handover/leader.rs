@@ -127,7 +127,7 @@ impl LeaderDrains {
                 return tracing::warn!(
                     partitions = undrained.len(),
                     example = %example.id(),
-                    "stopping before the followers have caught up: their next leader may lack records sent with acks=1"
+                    "stopping before the followers have caught up: their next leader may lack the latest records"
                 );
             }
             node.socket_clock.sleep(SHUTDOWN_CHECK_INTERVAL).await;

@@ -322,6 +322,7 @@ pub(crate) fn log_config(values: &ConfigValues, node: &LocalNode) -> LogConfig {
         timestamp_after_max_ms: values.get(topic::MESSAGE_TIMESTAMP_AFTER_MAX_MS),
         compression: compression(values),
         write_caching: values.get(topic::WRITE_CACHING) || !node.is_durable,
+        acknowledges_unreplicated: values.get(topic::WRITE_CACHING),
         caches_transactions: node.values().get(broker::LOG_WRITE_CACHING) || !node.is_durable,
         flush_messages: values.get(topic::FLUSH_MESSAGES),
         flush_ms: values.get(topic::FLUSH_MS),

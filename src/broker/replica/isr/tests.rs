@@ -404,3 +404,14 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_follower_joins_an_undersized_isr_only_with_the_records_acknowledged_to_acks_one() {
+    let undersized = LeaderAndIsr { min_in_sync_replicas: 2, ..led(&[1]) };
+    let (mut leadership, _) = LeaderState::new(1, &undersized, 100, LogEnds::stored(100), LAG, at(0), ANY);
+    assert_eq!(leadership.handle_append(LogEnds::stored(110), at(0), ANY).replicated_end, Some(110));
+    assert_eq!(leadership.high_watermark(), 100);
+
+    assert_eq!(fetch(&mut leadership, 2, 105, 1).proposal, None);
+    assert_eq!(nodes(&fetch(&mut leadership, 2, 110, 1).proposal), [1, 2]);
+}

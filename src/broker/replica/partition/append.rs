@@ -15,12 +15,12 @@ use crate::error::PartitionAppendError;
 use crate::isr::LeaderState;
 use crate::waiters::PartitionWaiter;
 
-/// Which replicas must store an append before it is acknowledged.
+/// Whether an append requires `min.insync.replicas`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequiredAcks {
-    /// Only the leader (`acks=0` or `acks=1`).
+    /// The leader may be the only in-sync replica (`acks=0` or `acks=1`).
     Leader,
-    /// All in-sync replicas (`acks=all`).
+    /// At least `min.insync.replicas` must store the append (`acks=all`).
     All,
 }
 

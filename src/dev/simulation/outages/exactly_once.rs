@@ -1,4 +1,5 @@
 //! Without an election for a failed node, every record is stored exactly once, even if its producer is not idempotent.
+//! Such an election can duplicate a record, but never loses an acknowledged one.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -16,7 +17,7 @@ use strandline_record::BatchOptions;
 
 use super::clients::Client;
 use super::wires::{Link, Wires, pass};
-use super::{Cluster, NodeConfig, node_settings, simulate};
+use super::{Cluster, NodeConfig, WRITE_CACHING, node_settings, simulate};
 use crate::REPLICAS;
 
 const ACKS: [i16; 2] = [1, -1];
@@ -190,7 +191,7 @@ fn preferred_elections_and_reassignments_store_every_record_once() {
 #[test]
 fn a_leader_that_cannot_be_drained_stays_and_resumes() {
     simulate(async {
-        let lenient: NodeConfig = &[("slow.broker.detection.enable", "false")];
+        let lenient: NodeConfig = &[("slow.broker.detection.enable", "false"), ("log.write.caching", "true")];
         let cluster = Cluster::start_with(Wires::new(0), &[3], |_| lenient).await;
         let old = cluster.until_healed("the start").await[0];
         let preferred = (old + 1) % 3;
@@ -214,8 +215,8 @@ fn a_leader_that_cannot_be_drained_stays_and_resumes() {
 #[test]
 fn an_election_fails_if_its_candidate_leaves_the_isr_during_the_drain() {
     simulate(async {
-        let cluster = start(0, &[3]).await;
-        let old = cluster.partition_at(0, 0).leader;
+        let cluster = Cluster::start_with(Wires::new(0), &[3], |_| WRITE_CACHING).await;
+        let old = cluster.until_healed("the start").await[0];
         let preferred = (old + 1) % 3;
         let mut client = Client::connect(&cluster.wires, old).await;
         client.reassign(0, &[preferred, (old + 2) % 3, old]).await;
@@ -269,6 +270,77 @@ fn batches_that_queue_up_during_an_outage_keep_their_order() {
 
         let expected: Vec<_> = (0..60).map(|number| value(-1, number)).collect();
         assert_eq!(producer.values(0).await, expected);
+        cluster
+    });
+}
+
+#[test]
+fn records_acknowledged_with_any_acks_survive_the_isolation_of_their_leader() {
+    for seed in seed_range("STRANDLINE_OUTAGES", 2) {
+        simulate(async {
+            let cluster = start(seed, &REPLICAS).await;
+            let old = cluster.partition_at(0, 0).leader;
+            let is_done = Cell::new(false);
+            let isolate = async {
+                pass(100).await;
+                cluster.wires.cut(all_links().into_iter().filter(|(from, to)| *from == old || *to == old).collect());
+                pass(4_000).await;
+                cluster.wires.cut(BTreeSet::new());
+                pass(1_000).await;
+                is_done.set(true);
+            };
+            let producers = ACKS.map(|acks| write(&cluster.wires, 0, acks, &is_done));
+            let (all_written, ()) = tokio::join!(join_all(producers), isolate);
+
+            let leader = cluster.until_healed("the isolation").await[0];
+            assert!(cluster.partition_at(0, 0).leader_epoch > 0, "seed {seed} replaced no leader");
+            let stored = BTreeSet::from_iter(Client::connect(&cluster.wires, leader).await.values(0).await);
+            for Written { acks, count, .. } in all_written {
+                let lost = (0..count).find(|number| !stored.contains(&value(acks, *number)));
+                assert_eq!(lost, None, "with acks={acks} and seed {seed}");
+            }
+            cluster
+        });
+    }
+}
+
+#[test]
+fn acks_one_waits_for_the_in_sync_replicas_however_few_they_are() {
+    simulate(async {
+        let cluster = Cluster::start_with(Wires::new(0), &[3], |_| &[("min.insync.replicas", "3")]).await;
+        let leader = cluster.until_healed("the start").await[0];
+        let mut producer = Client::connect(&cluster.wires, leader).await;
+
+        let followers = [(leader + 1) % 3, (leader + 2) % 3];
+        for (paused_count, isr_size) in [(1, 2), (2, 1)] {
+            cluster.wires.paused.set(&followers[..paused_count]);
+            assert_eq!(producer.produce(0, 1).await, ErrorCode::NONE);
+            assert_eq!(cluster.partition_at(leader, 0).isr.len(), isr_size, "the write did not wait for a follower");
+
+            assert_eq!(producer.produce(0, 1).await, ErrorCode::NONE);
+            assert_eq!(producer.produce(0, -1).await, ErrorCode::NOT_ENOUGH_REPLICAS);
+        }
+        cluster.wires.paused.set(&[]);
+        cluster
+    });
+}
+
+#[test]
+fn a_stopping_broker_keeps_the_connection_open_after_its_last_response() {
+    simulate(async {
+        let mut cluster = start(0, &REPLICAS).await;
+        let leader = cluster.partition_at(0, 0).leader;
+        let mut producer = Client::connect(&cluster.wires, leader).await;
+        assert_eq!(producer.produce(0, 1).await, ErrorCode::NONE);
+
+        let check_connection = async {
+            pass(300).await;
+            assert!(!producer.is_closed());
+        };
+        let (stopped, ()) = tokio::join!(cluster.brokers.remove(leader as usize).stop_with_all(), check_connection);
+        stopped.unwrap();
+        pass(10).await;
+        assert!(producer.is_closed());
         cluster
     });
 }

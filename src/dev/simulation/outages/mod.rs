@@ -11,10 +11,12 @@
 //! | monotonic reads | no response has a lower end offset than the previous response on its connection ([`clients`]) |
 //! | one acting leader | a replaced leader rejects writes and redirects its clients, but leaders keep serving without a controller ([`replaced_leaders`]) |
 //! | exactly once | without an election for a failed node, producers without idempotence neither lose, duplicate nor reorder records ([`exactly_once`]) |
+//! | no lost acknowledgements | a record that was acknowledged with any `acks` survives the isolation of its leader ([`exactly_once`]) |
 //! | one leader per epoch | no two Metadata responses name different leaders for one leader epoch ([`clients`]) |
 //! | silent nodes | a silent broker is fenced within 2.5 s, but a shorter pause fences nobody ([`silent_nodes`]) |
 //! | client refresh | only a fencing for silence closes connections: those of librdkafka, eight times, without duplicating a record ([`client_refresh`]) |
 //! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
+//! | overload | voters on an overloaded host elect a controller, and keep it ([`overload`]) |
 //! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
 //! Brokers open their logs on other threads and draw their own random numbers, so a seed reproduces the faults but not
@@ -24,6 +26,7 @@ mod addressing;
 mod client_refresh;
 mod clients;
 mod exactly_once;
+mod overload;
 mod pauses;
 mod pod_networks;
 mod replaced_leaders;
@@ -59,7 +62,8 @@ const NEXT_CHECK: usize = 16_000;
 /// The names and values of a node's extra settings.
 type NodeConfig = &'static [(&'static str, &'static str)];
 
-const SHORT_TIMERS: NodeConfig = &[("broker.session.timeout.ms", "2000"), ("broker.heartbeat.interval.ms", "250")];
+/// Lets a leader acknowledge `acks=1` writes that its followers lack.
+const WRITE_CACHING: NodeConfig = &[("log.write.caching", "true")];
 
 fn simulate(scenario: impl Future<Output = Cluster>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
@@ -204,7 +208,7 @@ impl Cluster {
 
 /// Runs one seed. Returns how often a reader saw the end offset grow.
 async fn run(seed: u64) -> usize {
-    let cluster = Cluster::start(seed, &REPLICAS).await;
+    let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| WRITE_CACHING).await;
     let mut leaders = cluster.until_healed("the start").await;
     let mut grown = 0;
     for _ in 0..3 {

@@ -8,10 +8,14 @@ use strandline_protocol::ErrorCode;
 
 use super::clients::Client;
 use super::wires::{Link, Wires, controller_port, pass};
-use super::{Cluster, SHORT_TIMERS, simulate};
+use super::{Cluster, NodeConfig, WRITE_CACHING, simulate};
 use crate::REPLICAS;
 
 const NOT_LEADER: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+
+/// Short timers, and `write.caching`, with which only the lease keeps a replaced leader from acknowledging `acks=1`.
+const LEASE_ONLY: NodeConfig =
+    &[("broker.session.timeout.ms", "2000"), ("broker.heartbeat.interval.ms", "250"), ("log.write.caching", "true")];
 
 fn links_of(node: NodeId) -> BTreeSet<Link> {
     REPLICAS.into_iter().filter(|other| *other != node).flat_map(|other| [(node, other), (other, node)]).collect()
@@ -83,7 +87,7 @@ fn a_leader_that_loses_only_the_controller_steps_down_after_its_followers_leave(
 #[test]
 fn leaders_with_followers_keep_serving_without_a_controller() {
     simulate(async {
-        let cluster = Cluster::start(0, &[0]).await;
+        let cluster = Cluster::start_with(Wires::new(0), &[0], |_| WRITE_CACHING).await;
         let leaders = cluster.until_healed("the start").await;
 
         cluster.wires.cut(links_of(0));
@@ -103,7 +107,7 @@ fn leaders_with_followers_keep_serving_without_a_controller() {
 fn a_leader_that_resumes_after_the_election_of_its_successor_acknowledges_nothing() {
     for seed in strandline_common::soak::seed_range("STRANDLINE_OUTAGES", 4) {
         simulate(async {
-            let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| SHORT_TIMERS).await;
+            let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| LEASE_ONLY).await;
             for old in REPLICAS {
                 let leaders = cluster.until_healed("a pause").await;
                 cluster.write(&leaders, -1).await;
@@ -130,7 +134,7 @@ fn a_leader_that_resumes_after_the_election_of_its_successor_acknowledges_nothin
 fn a_replaced_leader_that_is_unfenced_before_it_learns_of_its_successor_acknowledges_nothing() {
     for seed in strandline_common::soak::seed_range("STRANDLINE_OUTAGES", 4) {
         simulate(async {
-            let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| SHORT_TIMERS).await;
+            let cluster = Cluster::start_with(Wires::new(seed), &REPLICAS, |_| LEASE_ONLY).await;
             let leaders = cluster.until_healed("the start").await;
             cluster.write(&leaders, -1).await;
             let (controller, _) = cluster.active_controller();

@@ -9,7 +9,7 @@ use strandline_protocol::ErrorCode;
 
 use super::clients::Client;
 use super::wires::{Link, Wires, pass};
-use super::{Cluster, NodeConfig, simulate};
+use super::{Cluster, NodeConfig, WRITE_CACHING, simulate};
 use crate::{MIN_IN_SYNC, REPLICAS};
 
 const FAST_WRITE: Duration = Duration::from_millis(100);
@@ -143,7 +143,7 @@ fn links_from(node: NodeId) -> BTreeSet<Link> {
 fn a_replication_backlog_moves_no_leader() {
     for acks in [1, -1] {
         simulate(async {
-            let (cluster, leader) = start(&REPLICAS, &[]).await;
+            let (cluster, leader) = start(&REPLICAS, WRITE_CACHING).await;
             cluster.wires.slow_down(links_from(leader));
 
             let mut producer = Client::connect(&cluster.wires, leader).await;

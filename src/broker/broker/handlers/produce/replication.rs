@@ -38,8 +38,18 @@ impl UncommittedBatch {
     /// committed records, whatever the producer requires.
     pub(super) fn must_wait(&self, metadata: &ClusterMetadata) -> bool {
         self.required_acks == RequiredAcks::All
-            || self.partition.is_stored(self.replication) != Some(true)
+            || !self.partition.satisfies_acks_one(self.replication)
             || self.leadership(metadata) != LeadershipStatus::Held
+    }
+
+    /// Returns the outcome of the batch's replication, or `None` while it is pending.
+    fn replication_result(&self) -> Option<Result<(), ErrorCode>> {
+        match self.partition.replication_result(self.replication)? {
+            Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND) if self.required_acks == RequiredAcks::Leader => {
+                Some(Ok(()))
+            }
+            result => Some(result),
+        }
     }
 
     fn leadership(&self, metadata: &ClusterMetadata) -> LeadershipStatus {
@@ -115,7 +125,7 @@ pub(super) async fn wait_for_replicas(
             if !batch.must_wait(metadata) {
                 break Ok(());
             }
-            if let Some(result) = batch.partition.replication_result(batch.replication) {
+            if let Some(result) = batch.replication_result() {
                 break result;
             }
             // Most batches are committed before the first check, so they never read the lease.
