@@ -145,6 +145,7 @@ impl AssembledLogDir {
                 return Err(CopyError::RemoteMoment { partition: id, offset: log_start });
             }
 
+            as_of.start_offsets.insert(id.clone(), if remote.contains_key(&id) { start } else { start.max(log_start) });
             as_of.truncation_offsets.extend(first_newer_offset.map(|offset| (id.clone(), offset)));
             let is_internal = id.topic.starts_with("__");
             let retained_end = first_newer_offset.unwrap_or(reader.log_end_offset());

@@ -118,7 +118,7 @@ def test_fork_does_not_inherit_rows_from_a_different_iceberg_mode(origin: sl.Clu
         assert rows(fork) == shared
 
 
-def test_restore_warns_when_earlier_group_offset_was_compacted(origin: sl.Cluster, tmp_path: Path) -> None:
+def test_restore_rewinds_a_group_whose_earlier_offset_was_compacted(origin: sl.Cluster, tmp_path: Path) -> None:
     send(origin, "a", "b", "c")
     admin = origin.admin()
     for group in ("busy", "idle"):
@@ -131,8 +131,13 @@ def test_restore_warns_when_earlier_group_offset_was_compacted(origin: sl.Cluste
         origin.clock.advance("1m")
     origin.snapshot(tmp_path / "backup")
     notes = run("restore", tmp_path / "backup", tmp_path / "new", "--as-of", iso(moment)).stderr
-    assert "group busy may skip records of t-0, because compaction" in notes
+    assert "group busy restarts at the beginning of t-0, because compaction" in notes
     assert "idle" not in notes
+
+    with sl.Cluster(tmp_path / "new") as restored:
+        for group, offset in [("busy", 0), ("idle", 1)]:
+            with restored.consumer(group_id=group) as consumer:
+                assert consumer.committed_offsets([("t", 0)])["t", 0].offset == offset
 
 
 @pytest.mark.parametrize("through_protocol", [False, True])

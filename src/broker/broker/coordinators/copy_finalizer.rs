@@ -92,6 +92,8 @@ struct ClusterSnapshotRecovery<'a> {
 pub struct PointInTimeRestore {
     /// The truncation offset of each log: the first offset written at or after the restore time, if there is one.
     pub truncation_offsets: CheckpointOffsets,
+    /// The log start offset of each partition.
+    pub start_offsets: CheckpointOffsets,
     /// The restore time.
     pub restore_time: Timestamp,
     /// For each log, the offset from which all records up to the truncation offset or the log end are missing, because

@@ -81,7 +81,8 @@ impl ClusterSnapshotRecovery<'_> {
     /// Clamps committed offsets to the end offset of their partition.
     ///
     /// In a point-in-time restore, a group that had not yet committed an offset gets its later offset, also clamped.
-    /// Jobs that had not started yet lose their offsets.
+    /// If compaction may have removed its earlier commit, it restarts at the log start offset instead. Jobs that had
+    /// not started yet lose their offsets.
     pub(super) fn clamp_group_offsets(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
@@ -103,17 +104,22 @@ impl ClusterSnapshotRecovery<'_> {
             let later_commits =
                 copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_first_commit(key));
 
-            // If compaction may have removed a group's earlier commit, its later commit could skip records, so warn.
+            // If compaction may have removed a group's earlier commit, its later commit could skip records. A job's
+            // position is in its state topic.
             let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
+            let (uncertain_commits, later_commits): (Vec<_>, Vec<_>) = later_commits
+                .partition(|((group, _), _)| is_lossy && self.image.topic(&job_names::state_topic(group)).is_none());
+
+            let mut records = Vec::new();
             let mut uncertain_by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-            if is_lossy {
-                for ((group, id), _) in later_commits.clone() {
-                    uncertain_by_group.entry(group).or_default().push(id.to_string());
-                }
+            for ((group, id), _) in uncertain_commits {
+                let start = copy.as_of.and_then(|as_of| as_of.start_offsets.get(id)).copied().unwrap_or(0);
+                records.push(offset_record(group, id.clone(), start, String::new(), self.now));
+                uncertain_by_group.entry(group).or_default().push(id.to_string());
             }
 
-            let later_commits = later_commits.filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
-            let mut records = Vec::new();
+            let later_commits =
+                later_commits.into_iter().filter_map(|(key, committed)| Some((key, committed.as_ref()?)));
             for (key, committed) in
                 committed_offsets.iter().map(|(key, committed)| (key, *committed)).chain(later_commits)
             {
@@ -142,8 +148,8 @@ impl ClusterSnapshotRecovery<'_> {
             self.append_all::<GroupCoordinatorShard>(&partition, &records)?;
             self.warnings.extend(uncertain_by_group.into_iter().map(|(group, ids)| {
                 format!(
-                    "group {group} may skip records of {}, because compaction of {} may have removed its \
-                     offsets of that time: set them before it starts",
+                    "group {group} restarts at the beginning of {}, because compaction of {} may have removed its \
+                     offsets of that time: to avoid repeating records, set its offsets before it starts",
                     ids.join(", "),
                     OFFSETS.name
                 )
