@@ -93,6 +93,8 @@ pub(super) struct PartitionCopy {
     pub(super) copied_to: Option<Offset>,
     pub(super) source_ends: Option<SourceEnds>,
     pub(super) failure: Option<String>,
+    /// Describes the first records that the source deleted before they were copied. The copy continues after them.
+    pub(super) loss: Option<String>,
 }
 
 impl PartitionCopy {
@@ -110,6 +112,7 @@ impl PartitionCopy {
             copied_to: None,
             source_ends: None,
             failure: None,
+            loss: None,
         }
     }
 
@@ -278,7 +281,8 @@ impl PartitionCopy {
     pub(super) fn out_of_range(&mut self, id: &TopicPartition, start: Offset, end: Offset, now: Timestamp) {
         let Some(position) = &self.position else { return };
         let next = position.fetch_offset;
-        let has_records = position.target_start < position.fetch_offset && position.jump_offset.is_none();
+        // A new copy starts at the source's log start, wherever that is.
+        let has_started = next > 0 && position.jump_offset.is_none();
 
         if end < next && next > position.target_end {
             // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
@@ -287,8 +291,13 @@ impl PartitionCopy {
         } else if end < next {
             self.on_records_lost(id, end);
         } else if start > next {
-            if has_records {
-                tracing::warn!("the source has deleted {id} from offset {next} to {start} before it was copied");
+            if has_started {
+                let message = format!(
+                    "the source has deleted {id} from offset {next} to {start} before it was copied, so the copy \
+                     resumes after those records: run the mirror more often, or raise the source's retention"
+                );
+                tracing::error!("{message}");
+                self.loss.get_or_insert(message);
             }
             // The copy restarts at the source's log start, so it keeps no older keys that could have missed tombstones.
             self.synced_at = now;

@@ -149,7 +149,8 @@ def test_tiered_mirror_resumes_when_source_log_start_passes_its_end(
         tier(new)
         send(old, "orders", "cde")
         old.admin().delete_records({("orders", 0): 4})
-        mirror.run(until="latest")
+        with pytest.raises(sl.errors.MirrorError, match="has deleted orders-0 from offset 2 to 4"):
+            mirror.run(until="latest")
         until("it warns", lambda: "has deleted orders-0 from offset 2 to 4" in caplog.text)
         tier(new)
         assert new.topic("orders").remote_size
