@@ -68,6 +68,7 @@ def test_documented_rollback_copies_a_promoted_topic_back_to_kafka(kafka: Broker
         mirror = new.mirror(old, topics=topic)
         mirror.run(until="latest")
         mirror.promote()
+        new.admin().alter_configs(topic=topic, set={"write.caching": "true"}, delete=["retention.ms"])
         with new.producer(transactional_id=topic) as producer:
             with producer.transaction() as transaction:
                 producer.send(topic, "aborted").result()
@@ -80,3 +81,4 @@ def test_documented_rollback_copies_a_promoted_topic_back_to_kafka(kafka: Broker
             assert process.poll() is None, (tmp_path / "mirror-maker.log").read_text()
             until("Kafka has both records", lambda: old.topic(topic).latest_offsets()[0] >= 2, 600)
         assert old.topic(topic).scan().to_pyarrow()["value"].to_pylist() == [b"before", b"after"]
+        assert old.topic(topic).configs()["retention.ms"].value == "-1"
