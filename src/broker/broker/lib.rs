@@ -362,6 +362,7 @@ impl Broker {
         self.active_controller.handle_disconnect(connection);
         self.telemetry.handle_disconnect(connection.id);
         self.shares.handle_disconnect(connection.id);
+        self.coordinators.groups.handle_disconnect(connection.id);
     }
 }
 

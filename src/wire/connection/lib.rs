@@ -104,6 +104,8 @@ struct ConnectionState {
     /// Whether the connection ended on the read side, typically because the broker closed it.
     is_closed_by_peer: AtomicBool,
     close_signal: Notify,
+    /// Wakes the callers of [`Connection::closed`].
+    close_waiters: Notify,
     /// Why the connection was closed.
     close_cause: Mutex<Option<ClientError>>,
     /// The correlation ID and response channel of each in-flight request, oldest first.
@@ -248,6 +250,7 @@ impl Connection {
             has_served_request: AtomicBool::new(false),
             is_closed_by_peer: AtomicBool::new(false),
             close_signal: Notify::new(),
+            close_waiters: Notify::new(),
             close_cause: Mutex::new(None),
             pending_responses: InFlightRequests::default(),
             in_flight: AtomicUsize::new(0),
@@ -323,6 +326,14 @@ impl Connection {
     /// Returns whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.shared.is_closed.load(Ordering::Acquire)
+    }
+
+    /// Waits until the connection is closed.
+    pub async fn closed(&self) {
+        let closing = self.shared.close_waiters.notified();
+        if !self.is_closed() {
+            closing.await;
+        }
     }
 
     /// Returns whether the connection is open and has not waited `patience` or longer for its next response. Cancelled
@@ -578,6 +589,7 @@ impl ConnectionState {
     fn fail(&self, cause: ClientError) {
         self.close_cause.lock().get_or_insert(cause);
         self.is_closed.store(true, Ordering::Release);
+        self.close_waiters.notify_waiters();
         // `notify_one` stores a permit, so the task is woken even if it is not waiting yet.
         self.close_signal.notify_one();
     }

@@ -9,6 +9,7 @@ use strandline_coordinator::{
 };
 use strandline_protocol::ErrorCode;
 
+use super::disconnected_members::MemberConnections;
 use super::initial_rebalance::RecentFindCoordinatorRequests;
 use super::runtime::CoordinatorRuntime;
 use super::share::ShareStatePersister;
@@ -29,6 +30,7 @@ pub(crate) struct GroupCoordinator {
     /// Looks up partition offsets and share states for share groups.
     pub(crate) share_rpcs: Arc<ShareGroupRpcDispatcher>,
     pub(super) recent_lookups: RecentFindCoordinatorRequests,
+    pub(super) member_connections: MemberConnections,
     /// Creates the internal topics of streams applications.
     pub(crate) streams_topic_creator: Arc<StreamsTopicCreator>,
 }
@@ -51,6 +53,7 @@ impl GroupCoordinator {
             runtime: CoordinatorRuntime::new(&OFFSETS, partitions.clone(), calls.clone()),
             share_rpcs: calls,
             recent_lookups: RecentFindCoordinatorRequests::default(),
+            member_connections: MemberConnections::default(),
             streams_topic_creator: Arc::new(StreamsTopicCreator::new(to_controller)),
         }
     }

@@ -20,6 +20,7 @@
 //! belong in the coordinator, and only the handlers know the request formats.
 
 pub(crate) mod copy_finalizer;
+mod disconnected_members;
 mod groups;
 mod initial_rebalance;
 pub mod loading;

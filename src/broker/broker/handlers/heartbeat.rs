@@ -14,9 +14,10 @@ use crate::coordinators::GroupCoordinator;
 
 pub(super) async fn handle(
     groups: &GroupCoordinator,
-    _context: &RequestContext,
+    context: &RequestContext,
     request: HeartbeatRequest,
 ) -> ApiHandlerOutcome<HeartbeatResponse> {
+    groups.note_member_request(&context.connection, &request.group_id, &request.member_id);
     let beat = Beat {
         group_id: request.group_id.to_string(),
         generation_id: request.generation_id,

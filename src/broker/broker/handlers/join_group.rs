@@ -4,7 +4,8 @@
 //!   1  rebalance timeout     4  a new member must first get its id (KIP-394)    5  static members     6  flexible
 //!   7  protocol type         8  a reason                                        9  skip_assignment for the leader
 //!
-//! The rules are in the coordinator: `coordinator/groups/classic/join.rs`.
+//! The rules are in the coordinator: `coordinator/groups/classic/join.rs`. The request does not wait for members
+//! that have died: `broker/coordinators/disconnected_members.rs`.
 
 use bytes::Bytes;
 use strandline_common::ids::Uuid;
@@ -25,9 +26,14 @@ pub(super) async fn handle(
     let member_id = request.member_id.to_string();
     let join = to_coordinator(request, context.version, context.client_id(), context.client_host(), Uuid::random());
 
+    groups.note_member_request(&context.connection, &group_id, &member_id);
     let pending = groups
         .send_request(&group_id, |shard, token, now| groups.metadata.read(|image| shard.join(token, join, image, now)));
-    let reply = pending.await.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code));
+    let reply = tokio::select! {
+        biased;
+        reply = pending => reply.unwrap_or_else(|code| JoinGroupReply::error(&member_id, code)),
+        never = groups.remove_disconnected_members(&group_id) => match never {},
+    };
     ApiHandlerOutcome::Reply(to_client(reply, context.version))
 }
 

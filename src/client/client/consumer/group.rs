@@ -55,6 +55,8 @@ pub(super) struct SharedGroupState {
     config: Arc<ConsumerConfig>,
     group: Arc<str>,
     state: Mutex<MembershipDriverState>,
+    /// The connection that carries the heartbeats, until the driver task has seen it close.
+    heartbeat_connection: Mutex<Option<Arc<Connection>>>,
     /// Wakes the driver task.
     driver_wakeup: Notify,
     /// Wakes the caller.
@@ -93,6 +95,7 @@ impl GroupMembershipDriver {
             config,
             group: group.into(),
             state,
+            heartbeat_connection: Mutex::default(),
             driver_wakeup: Notify::new(),
             caller_wakeup,
         };
@@ -204,10 +207,22 @@ impl SharedGroupState {
                 () = wake => {
                     self.handle_event(|member, now| member.wake(now));
                 }
+                () = self.wait_for_disconnect() => {
+                    self.handle_event(|member, now| member.on_disconnect(now));
+                }
                 () = self.driver_wakeup.notified() => continue,
             }
             self.caller_wakeup.notify_one();
         }
+    }
+
+    /// Waits until the current heartbeat connection closes.
+    async fn wait_for_disconnect(&self) {
+        let connection = self.heartbeat_connection.lock().clone();
+        let Some(connection) = connection else { return std::future::pending().await };
+
+        connection.closed().await;
+        self.heartbeat_connection.lock().take_if(|current| Arc::ptr_eq(current, &connection));
     }
 
     async fn send_request(&self, outgoing: OutgoingMemberRequest) -> CompletedMemberRequest {
@@ -265,7 +280,12 @@ impl SharedGroupState {
     async fn coordinator(&self, purpose: BrokerConnectionPurpose) -> Result<Arc<Connection>> {
         let node = self.network.coordinator(&self.group).await?;
         let connection = self.network.connection_for(node, purpose).await;
-        connection.inspect_err(|_| self.network.forget_coordinator(&self.group))
+        let connection = connection.inspect_err(|_| self.network.forget_coordinator(&self.group))?;
+
+        if purpose == BrokerConnectionPurpose::Group {
+            *self.heartbeat_connection.lock() = Some(connection.clone());
+        }
+        Ok(connection)
     }
 
     async fn call_coordinator<R: strandline_protocol::Request>(
@@ -374,7 +394,7 @@ impl SharedGroupState {
             tracing::warn!(
                 "group {} is rebalancing and waits for its other members to poll ({}), or, if it is new, for more members to join \
                  (group.initial.rebalance.delay.ms): close any unused consumer. A member whose \
-                 process has exited is removed after its session.timeout.ms",
+                 process has exited is removed after its session.timeout.ms at the latest",
                 self.group,
                 others.join(", ")
             );

@@ -557,6 +557,14 @@ impl GroupMembership for ClassicMember {
         self.common.poll_timer = PollTimer::until(end);
     }
 
+    fn on_disconnect(&mut self, now: Duration) -> GroupMemberEffects {
+        // Strandline's coordinator considers a member dead unless it reconnects promptly.
+        if self.heartbeat_failures == 0 {
+            self.next_heartbeat_at = now;
+        }
+        self.run_timers(now)
+    }
+
     fn wake(&mut self, now: Duration) -> GroupMemberEffects {
         self.run_timers(now)
     }

@@ -69,6 +69,11 @@ pub trait GroupMembership: fmt::Debug + Send {
     /// Runs any timers that are due. Call this at [`GroupMemberEffects::wake_at`]; extra calls are harmless.
     fn wake(&mut self, now: Duration) -> GroupMemberEffects;
 
+    /// Handles the loss of the connection that carries the heartbeats.
+    fn on_disconnect(&mut self, now: Duration) -> GroupMemberEffects {
+        self.wake(now)
+    }
+
     /// Marks a request as sent. Returns `false` if it is obsolete and must not be sent.
     fn send(&mut self, ticket: u64) -> bool;
 
