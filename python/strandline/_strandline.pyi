@@ -3403,8 +3403,8 @@ class _Transactions:
         """Commit a consumer's offsets as part of the transaction.
 
         The offsets and output records are committed atomically, which gives a consume-transform-produce
-        loop exactly-once semantics, even across crashes. Aborting does not rewind the consumer. To
-        reprocess the messages, seek to `consumer.committed_offsets()`.
+        loop exactly-once semantics, even across crashes. After an abort, retry the same messages or seek
+        before you poll again.
 
         Parameters
         ----------
@@ -3420,6 +3420,9 @@ class _Transactions:
         ------
         IllegalGenerationError, UnknownMemberIdError, RebalanceInProgressError
             If the partitions have been reassigned to another member. The transaction must then be aborted.
+        TransactionAbortableError
+            If the offsets would skip the messages of an aborted transaction. The consumer is rewound to its
+            first uncommitted message, and this transaction aborts.
         InvalidRequestError
             If the consumer has no `group_id` or has auto-commit enabled.
 
@@ -4362,7 +4365,7 @@ class Consumer(_Consumers):
 
     With a `group_id`, the consumer shares partitions with the other group members. It commits the
     offsets of processed messages periodically and on `close()`, unless `enable_auto_commit=False`.
-    Without a `group_id`, it reads all partitions that currently exist.
+    Without a `group_id`, it reads all partitions, and receives every record that is sent after it was opened.
 
     Only one thread can use a consumer at a time, but `close()` is safe to call from any thread or
     signal handler. `seek`, `pause` and `position` raise `InvalidRequestError` for an unassigned
@@ -4635,7 +4638,7 @@ class AsyncConsumer(_Consumers):
     Create one with `Cluster.async_consumer` or `Client.async_consumer`, or connect directly with a
     broker address. Iterate with `async for`, and await the methods that block in `Consumer`. Tasks can
     share a consumer: one can commit or seek while another waits for messages. Without a group,
-    partitions are discovered on entering `async with` or on the first awaited call.
+    partitions and their end offsets are looked up on entering `async with` or on the first awaited call.
 
     Cancelling a poll never loses messages, because the next poll returns them. A cancelled commit may
     or may not take effect. `close()` runs to completion even if cancelled, and can be awaited again.

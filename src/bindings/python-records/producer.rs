@@ -16,7 +16,6 @@ use pyo3::types::{PyDict, PyTuple};
 use strandline_client::metrics::PRODUCER;
 use strandline_client::producer::{Producer as Sender, ProducerBacklog, ProducerRecord, ProducerTrySendError};
 use strandline_config::ConfigScope;
-use strandline_network::preconnect;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::awaitable::running_loop;
 use strandline_python_runtime::call::{Call, faces};
@@ -131,6 +130,7 @@ impl Shared {
         let inner =
             Arc::new(ProducerState { backlog, is_closed, close_lock, source: source.clone(), retention, reporter });
         source.register(&inner)?;
+        inner.register_as_output()?;
         Ok(Shared { inner: ProcessLocal::new("producer", inner), schemas: Arc::default() })
     }
 
@@ -473,8 +473,7 @@ faces! {
 
         /// Start to log in for transactions, and for committing a group's offsets in them.
         fn _preconnect(&self, group_id: Option<String>) -> PyResult<()> {
-            preconnect::for_transactions(self.0.inner()?.sender().network(), group_id);
-            Ok(())
+            self.0.inner()?.preconnect_for_job(group_id)
         }
 
         fn __enter__(slf: Py<Self>) -> Py<Self> {

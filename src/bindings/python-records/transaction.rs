@@ -4,15 +4,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::{Either, ready};
+use parking_lot::Mutex;
 use pyo3::prelude::*;
 use pyo3::types::PyTuple;
+use strandline_client::consumer::UncommittedRecords;
 use strandline_client::{ClientError, Result};
+use strandline_network::preconnect;
 use strandline_protocol::ErrorCode;
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::coroutine::Coroutine;
 use strandline_python_runtime::log::Level;
 use strandline_python_runtime::{ProcessLocal, errors, log};
 use strandline_python_scan::stream;
+use strandline_python_source::transactions::{InputOffsets, TransactionOutput, TransactionRegistry};
 
 use crate::consumer::group_offsets;
 use crate::producer_state::ProducerState;
@@ -69,19 +73,40 @@ struct Shared {
     inner: ProcessLocal<Arc<ProducerState>>,
     /// True while the transaction is open.
     is_open: Arc<AtomicBool>,
+    inputs: Arc<Mutex<TransactionInputs>>,
+}
+
+/// The results of a transaction's `send_offsets` calls.
+#[derive(Default)]
+struct TransactionInputs {
+    sent: Vec<InputOffsets>,
+    /// Whether an input was rewound. It delivers its records again, so committing their output would duplicate it.
+    is_rewound: bool,
 }
 
 impl Shared {
     fn new(inner: &Arc<ProducerState>) -> Shared {
-        Shared { inner: ProcessLocal::new("transaction", inner.clone()), is_open: Arc::default() }
+        Shared {
+            inner: ProcessLocal::new("transaction", inner.clone()),
+            is_open: Arc::default(),
+            inputs: Arc::default(),
+        }
     }
 
     fn begin(&self, transaction: Py<PyAny>) -> PyResult<Call> {
         let inner = self.inner.get()?.clone();
         let is_open = self.is_open.clone();
         let is_transactional = inner.sender().config().transactional.is_some();
+        let registry = TransactionRegistry::get()?;
+        let inputs = self.inputs.clone();
         let beginning = async move {
-            inner.sender().begin_transaction().await?;
+            inner.sender().begin_transaction().await.inspect_err(|error| {
+                // The block is skipped, so its input is as unprocessed as after an abort.
+                if !matches!(error, ClientError::Invalid(_)) {
+                    registry.note_abort(inner.transactional_id());
+                }
+            })?;
+            *inputs.lock() = TransactionInputs::default();
             is_open.store(true, Ordering::Release);
             Ok(())
         };
@@ -105,12 +130,24 @@ impl Shared {
         let block_exception = exception.get_item(1).ok().map(Bound::unbind);
         let inner = self.inner.get()?.clone();
         let is_open = self.is_open.clone();
+        let registry = TransactionRegistry::get()?;
+        let inputs = self.inputs.clone();
 
         let ending = async move {
             if !is_open.swap(false, Ordering::AcqRel) {
                 return Ok(());
             }
-            if has_failed { inner.abort().await } else { inner.commit().await }
+
+            let TransactionInputs { sent, is_rewound } = std::mem::take(&mut *inputs.lock());
+            if has_failed || is_rewound {
+                registry.note_abort(inner.transactional_id());
+                inner.abort().await?;
+                return if has_failed { Ok(()) } else { Err(UncommittedRecords::rewind_error()) };
+            }
+
+            inner.commit().await.inspect_err(|_| registry.note_abort(inner.transactional_id()))?;
+            sent.iter().for_each(|sent| sent.input.note_commit(&sent.offsets));
+            Ok(())
         };
 
         let ended = move |py: Python<'_>, ended: Result<()>| match ended {
@@ -136,7 +173,34 @@ impl Shared {
     }
 }
 
+impl TransactionOutput for ProducerState {
+    fn initialize(&self) {
+        if !self.is_closed.load(Ordering::Acquire) {
+            self.sender().initialize_transactions();
+        }
+    }
+}
+
 impl ProducerState {
+    /// Lets a consumer or stream initialize this producer, if it is transactional.
+    pub(crate) fn register_as_output(self: &Arc<Self>) -> PyResult<()> {
+        if self.sender().config().transactional.is_some() {
+            TransactionRegistry::get()?.add_output(&self.source, self);
+        }
+        Ok(())
+    }
+
+    /// Connects in the background. A job must not fence its running predecessor until its own checks have passed.
+    pub(crate) fn preconnect_for_job(self: &Arc<Self>, group_id: Option<String>) -> PyResult<()> {
+        TransactionRegistry::get()?.remove_output(self);
+        preconnect::for_transactions(self.sender().network(), group_id);
+        Ok(())
+    }
+
+    fn transactional_id(&self) -> &str {
+        self.sender().config().transactional.as_ref().map_or("", |transactional| &transactional.id)
+    }
+
     /// Replaces an `INVALID_PRODUCER_EPOCH` error with `PRODUCER_FENCED` if another producer caused it.
     async fn with_reason(&self, error: ClientError) -> ClientError {
         if error.code() != Some(ErrorCode::INVALID_PRODUCER_EPOCH) || !self.sender().must_abort() {
@@ -193,8 +257,8 @@ faces! {
         /// Commit a consumer's offsets as part of the transaction.
         ///
         /// The offsets and output records are committed atomically, which gives a consume-transform-produce
-        /// loop exactly-once semantics, even across crashes. Aborting does not rewind the consumer. To
-        /// reprocess the messages, seek to `consumer.committed_offsets()`.
+        /// loop exactly-once semantics, even across crashes. After an abort, retry the same messages or seek
+        /// before you poll again.
         ///
         /// Parameters
         /// ----------
@@ -210,6 +274,9 @@ faces! {
         /// ------
         /// IllegalGenerationError, UnknownMemberIdError, RebalanceInProgressError
         ///     If the partitions have been reassigned to another member. The transaction must then be aborted.
+        /// TransactionAbortableError
+        ///     If the offsets would skip the messages of an aborted transaction. The consumer is rewound to its
+        ///     first uncommitted message, and this transaction aborts.
         /// InvalidRequestError
         ///     If the consumer has no `group_id` or has auto-commit enabled.
         ///
@@ -232,23 +299,30 @@ faces! {
         fn send_offsets(&self, py, consumer: &Bound<'_, PyAny>, offsets: Option<&Bound<'_, PyAny>>) -> Call {
             let inner = self.inner.get()?.clone();
             let is_open = self.is_open.clone();
-            let group_offsets = match stream::offsets_to_send(consumer)? {
-                Some(_) if offsets.is_some() => {
-                    return Err(errors::invalid("a stream commits the offsets of its returned rows: omit the offsets argument"));
-                }
-                Some(of_stream) => Either::Left(ready(Ok(of_stream))),
-                None => Either::Right(group_offsets(consumer, offsets)?),
+            let inputs = self.inputs.clone();
+            if offsets.is_some() && stream::is_stream(consumer)? {
+                let message = "a stream commits the offsets of its returned rows: omit the offsets argument";
+                return Err(errors::invalid(message));
+            }
+            let group_offsets = match stream::offsets_to_send(consumer, inner.transactional_id())? {
+                Some(of_stream) => Either::Left(ready(of_stream)),
+                None => Either::Right(group_offsets(consumer, offsets, inner.transactional_id().to_owned())?),
             };
 
             let sending = async move {
                 if !is_open.load(Ordering::Acquire) {
                     return Err(not_open_error());
                 }
-                let (committer, offsets) = group_offsets.await?;
-                match inner.sender().send_offsets(&committer, &offsets).await {
-                    Err(error) => Err(inner.with_reason(error).await),
-                    sent => sent,
+                let input_offsets = group_offsets.await.inspect_err(|error| {
+                    inputs.lock().is_rewound |= error.code() == Some(ErrorCode::TRANSACTION_ABORTABLE);
+                })?;
+
+                let InputOffsets { committer, offsets, .. } = &input_offsets;
+                if let Err(error) = inner.sender().send_offsets(committer, offsets).await {
+                    return Err(inner.with_reason(error).await);
                 }
+                inputs.lock().sent.push(input_offsets);
+                Ok(())
             };
             Ok(Call::new(sending, nothing))
         }
@@ -257,10 +331,12 @@ faces! {
         fn abort(&self, py) -> Call {
             let inner = self.inner.get()?.clone();
             let is_open = self.is_open.clone();
+            let registry = TransactionRegistry::get()?;
             let aborting = async move {
                 if !is_open.swap(false, Ordering::AcqRel) {
                     return Err(not_open_error());
                 }
+                registry.note_abort(inner.transactional_id());
                 inner.abort().await
             };
             Ok(Call::new(aborting, nothing).uncancellable())

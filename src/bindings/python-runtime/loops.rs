@@ -24,16 +24,31 @@ pub fn has_raised(py: Python<'_>) -> bool {
 /// Whether an exception has left a loop since the last messages of a client were taken.
 #[pyclass(frozen, module = "strandline._strandline")]
 #[derive(Clone, Default)]
-pub struct LoopWatch(Arc<AtomicBool>);
+pub struct LoopWatch(Arc<LoopFlags>);
+
+#[derive(Default)]
+struct LoopFlags {
+    /// Whether an exception has left a loop, or may have.
+    has_raised: AtomicBool,
+    /// Whether an exception has certainly left a loop, and no later loop has reached the end of the same messages.
+    is_interrupted: AtomicBool,
+}
 
 impl LoopWatch {
     #[inline]
     pub(crate) fn clear(&self) {
-        self.0.store(false, Ordering::Relaxed);
+        self.0.has_raised.store(false, Ordering::Relaxed);
+        self.0.is_interrupted.store(false, Ordering::Relaxed);
     }
 
     pub(crate) fn has_raised(&self) -> bool {
-        self.0.load(Ordering::Relaxed)
+        self.0.has_raised.load(Ordering::Relaxed)
+    }
+
+    /// Returns whether an exception has left a loop over the last messages, and no later loop has finished them.
+    #[inline]
+    pub fn is_interrupted(&self) -> bool {
+        self.0.is_interrupted.load(Ordering::Relaxed)
     }
 
     /// Returns the iterator for one `async for` over `inner`.
@@ -55,7 +70,8 @@ struct Watching(LoopWatch);
 impl Drop for Watching {
     fn drop(&mut self) {
         if Python::try_attach(has_raised) == Some(true) {
-            self.0.0.store(true, Ordering::Relaxed);
+            self.0.0.has_raised.store(true, Ordering::Relaxed);
+            self.0.0.is_interrupted.store(true, Ordering::Relaxed);
         }
     }
 }
@@ -75,14 +91,18 @@ impl Loop {
     }
 
     fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
-        self.inner.bind(py).clone().next().transpose()
+        let next = self.inner.bind(py).clone().next().transpose()?;
+        if next.is_none() {
+            self.watch.0.0.is_interrupted.store(false, Ordering::Relaxed);
+        }
+        Ok(next)
     }
 
     fn __getattr__<'py>(&self, name: &Bound<'py, PyString>) -> PyResult<Bound<'py, PyAny>> {
         let found = self.inner.bind(name.py()).getattr(name)?;
         // `yield from` calls `close` when its generator is dropped, which also happens when the caller's loop raises.
         if name == "close" {
-            self.watch.0.0.store(true, Ordering::Relaxed);
+            self.watch.0.0.has_raised.store(true, Ordering::Relaxed);
         }
         Ok(found)
     }

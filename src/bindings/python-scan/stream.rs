@@ -2,7 +2,7 @@
 //!
 //! The public class, `strandline.Stream`, is written in Python (`python/strandline/stream.py`).
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -16,10 +16,10 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 use pyo3::types::PyIterator;
 use pyo3::types::{PyCapsule, PyList};
+use strandline_client::ClientError;
 use strandline_client::consumer::{Consumer, RebalanceEvent};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_config::ConfigScope;
-use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata};
 use strandline_python_names as names;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::call::{Call, nothing};
@@ -28,6 +28,7 @@ use strandline_python_runtime::loops::Loop;
 use strandline_python_runtime::{Close, CloseFuture, ProcessLocal, convert, errors, handlers, types};
 use strandline_python_source::ClusterSource;
 use strandline_python_source::failure::FailureCheck;
+use strandline_python_source::transactions::{InputOffsets, TransactionRegistry};
 use strandline_scan::follow::{MAX_WAIT, TopicTailReader};
 use strandline_scan::{Binary, ScanError, ScanSchema, TopicScanSpec};
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
@@ -229,8 +230,12 @@ fn wait_for_first_read(py: Python<'_>, streams: &[&Arc<Inner>], timeout: Option<
     loop {
         let mut reads = Vec::with_capacity(streams.len());
         for (stream_index, &stream) in streams.iter().enumerate() {
-            stream.recipient.note_thread();
             let mut reader = stream.lock_reader(py)?;
+            if stream.recipient.watch.is_interrupted() {
+                runtime::wait(py, async { reader.redeliver_uncommitted() })?.map_err(errors::client)?;
+            }
+            stream.recipient.note_thread();
+
             let stream = Arc::clone(stream);
             reads.push(Box::pin(async move {
                 let result = stream.next_batch(&mut reader, timeout).await;
@@ -288,6 +293,12 @@ pub fn make<'py>(
         })?,
     };
 
+    // The pending offsets of a crashed predecessor's transaction would block the lookup of the group's offsets.
+    let is_transaction_input = group_id.is_some() && !stream_arguments.commit;
+    if is_transaction_input {
+        TransactionRegistry::get()?.initialize_outputs(source);
+    }
+
     let ResolvedScan {
         scan, is_auto_binary, lacks_fields, columns, min_positions, member_offsets, start_group, ..
     } = scan::resolve_scan(py, &TopicOrigin::Cluster(source), topic, given)?;
@@ -334,6 +345,9 @@ pub fn make<'py>(
         }
     }
 
+    if is_transaction_input {
+        TransactionRegistry::get()?.add_input(tail_reader.uncommitted_records());
+    }
     tail_reader.expect_committed(member_offsets);
     // There were no records to infer the fields from, so the first rows that arrive determine them.
     if lacks_fields {
@@ -392,13 +406,32 @@ fn new_consumer(
     Consumer::new(source.connector()?, &values).map_err(errors::client)
 }
 
-/// Returns the consumer group metadata and the offsets that a transaction commits for a `Stream`, or `None` if `given`
-/// is not a `Stream`.
+fn native_stream<'py>(given: &Bound<'py, PyAny>) -> PyResult<Option<Bound<'py, NativeStream>>> {
+    Ok(given.getattr_opt("_native")?.and_then(|native| native.cast_into().ok()))
+}
+
+/// Returns whether `given` is a `Stream`.
+pub fn is_stream(given: &Bound<'_, PyAny>) -> PyResult<bool> {
+    Ok(native_stream(given)?.is_some())
+}
+
+/// Returns the offsets that a transaction commits for a `Stream`, or `None` if `given` is not a `Stream`.
 pub fn offsets_to_send(
     given: &Bound<'_, PyAny>,
-) -> PyResult<Option<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> {
-    let Some(Ok(native)) = given.getattr_opt("_native")?.map(Bound::cast_into::<NativeStream>) else { return Ok(None) };
-    native.get().inner.get()?.lock_reader(given.py())?.offsets_to_send().map(Some).map_err(errors::client)
+    transactional_id: &str,
+) -> PyResult<Option<Result<InputOffsets, ClientError>>> {
+    let Some(native) = native_stream(given)? else { return Ok(None) };
+    let inner = native.get().inner.get()?;
+    let mut reader = inner.lock_reader(given.py())?;
+
+    // A rewind starts fetches, which need the runtime.
+    let result = runtime::wait(given.py(), async { reader.offsets_to_send(transactional_id) })?;
+    if result.is_err() {
+        inner.positions.lock().clone_from(reader.positions());
+    }
+
+    let input = reader.uncommitted_records().clone();
+    Ok(Some(result.map(|(committer, offsets)| InputOffsets { input, committer, offsets })))
 }
 
 /// A followed topic; the native part of `strandline.Stream`.

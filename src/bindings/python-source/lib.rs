@@ -8,6 +8,7 @@ pub mod settings;
 mod sharing;
 pub mod store_keys;
 pub mod time;
+pub mod transactions;
 mod transport;
 
 use std::sync::Arc;

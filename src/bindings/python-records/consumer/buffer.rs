@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use pyo3::Python;
-use strandline_client::consumer::{FetchedBatch, RebalanceEvent};
+use strandline_client::consumer::{FetchedBatch, RebalanceEvent, UncommittedRecords};
 use strandline_client::metrics::ConsumedRecords;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
@@ -69,6 +69,9 @@ pub(crate) struct Buffer {
     bounded_loop: BoundedLoop,
     /// Where the `stop_at_end` loop began in each partition, or the application's later commit.
     loop_starts: HashMap<TopicPartition, CommittedOffset>,
+    uncommitted: UncommittedRecords,
+    /// The latest returned messages. They are added to `uncommitted` once per batch, instead of once per message.
+    last_returned: Option<InProgressRange>,
 }
 
 impl Buffer {
@@ -77,13 +80,31 @@ impl Buffer {
     pub(crate) fn pop(&mut self, py: Python<'_>) -> Option<Message> {
         let message = self.next_message(py)?;
         self.returned.add(message.record_size);
+        // A poll that began before an abort can end after it.
+        self.uncommitted.note_poll();
         Some(message)
+    }
+
+    /// Records that the application asks for more messages, which implies that it has finished the previous ones.
+    #[inline]
+    pub(crate) fn begin_poll(&mut self) {
+        self.finish_in_progress();
+        self.uncommitted.note_poll();
+    }
+
+    /// Returns the messages that the application has received, and whose offsets are not committed.
+    pub(crate) fn uncommitted(&mut self) -> &mut UncommittedRecords {
+        if let Some(InProgressRange { origin, offsets }) = self.last_returned.take() {
+            self.uncommitted.note_returned(origin.partition(), offsets);
+        }
+        &mut self.uncommitted
     }
 
     /// Removes all messages, for `process`, which counts and tracks each message itself.
     pub(crate) fn read_ahead(&mut self, py: Python<'_>) -> Vec<Message> {
         let messages = std::iter::from_fn(|| self.next_message(py)).collect();
         self.finish_in_progress();
+        *self.uncommitted() = UncommittedRecords::default();
         messages
     }
 
@@ -94,6 +115,16 @@ impl Buffer {
         let record_start = records.range().start;
         let record = records.pop_front()?;
         let offsets = record.offset..record.offset + 1;
+        match &mut self.last_returned {
+            Some(last) if Arc::ptr_eq(&last.origin, origin) => last.offsets.end = offsets.end,
+            last => {
+                if let Some(previous) =
+                    last.replace(InProgressRange { origin: origin.clone(), offsets: offsets.clone() })
+                {
+                    self.uncommitted.note_returned(previous.origin.partition(), previous.offsets);
+                }
+            }
+        }
         // Track the offsets that the application has received but not finished, in one range per batch.
         match self.in_progress.last_mut() {
             Some(last) if Arc::ptr_eq(&last.origin, origin) => {
@@ -218,6 +249,13 @@ impl Buffer {
         self.in_progress.retain(|range| !partitions.contains(range.origin.partition()));
         self.loop_starts.retain(|name, _| !partitions.contains(name));
         self.seeked_partitions.extend(partitions.iter().cloned());
+        self.uncommitted().note_seek(partitions);
+    }
+
+    /// Drops the buffered and in-progress messages of a partition that delivers them again.
+    pub(crate) fn drop_rewound(&mut self, partition: &TopicPartition) {
+        self.drop_buffered(std::slice::from_ref(partition));
+        self.in_progress.retain(|range| range.origin.partition() != partition);
     }
 
     pub(crate) fn has_in_progress(&self) -> bool {
@@ -240,7 +278,12 @@ impl Buffer {
         if self.bounded_loop == BoundedLoop::Failed {
             return self.loop_starts.clone();
         }
-        let in_progress = self.in_progress.iter().rev().filter(|range| self.is_unfinished && !range.offsets.is_empty());
+        if self.is_unfinished { self.in_progress_positions() } else { HashMap::new() }
+    }
+
+    /// Returns the position of each partition's first in-progress message.
+    pub(crate) fn in_progress_positions(&self) -> HashMap<TopicPartition, CommittedOffset> {
+        let in_progress = self.in_progress.iter().rev().filter(|range| !range.offsets.is_empty());
         in_progress
             .map(|range| (range.origin.partition().clone(), range.origin.commit_of(range.offsets.start)))
             .collect()
@@ -252,6 +295,7 @@ impl Buffer {
         let unfinished = self.unfinished_positions();
         self.is_unfinished = false;
         self.in_progress.clear();
+        *self.uncommitted() = UncommittedRecords::default();
         self.forget_loop();
         self.announced_partitions.clear();
         self.events.clear();

@@ -27,6 +27,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::closing::MessageRecipient;
 use strandline_python_runtime::{errors, log, types};
 use strandline_python_source::ClusterSource;
+use strandline_python_source::transactions::TransactionRegistry;
 use tokio::sync::{MutexGuard, Notify};
 
 use crate::consumer::buffer::{Buffer, BufferedRange};
@@ -60,6 +61,10 @@ pub(super) struct Inner {
     pub(crate) meters: ConsumerMeters,
     pub(crate) callbacks: Mutex<Arc<Callbacks>>,
     pub(crate) stop_at_end: bool,
+    /// Whether the consumer has a group and commits automatically, outside of `process`.
+    pub(crate) auto_commits: bool,
+    /// Set if transactions can commit this consumer's offsets.
+    pub(crate) transaction_registry: Option<&'static TransactionRegistry>,
     pub(crate) end_offsets: Mutex<Ends>,
     /// The thread or task that received the in-progress messages.
     pub(crate) recipient: MessageRecipient,
@@ -211,7 +216,49 @@ impl Inner {
         self.end_offsets.lock().has_assignment = true;
         self.unresolved_topics.lock().clear();
         self.apply_early_seeks(reader);
-        Ok(())
+        reader.resolve_latest().await
+    }
+
+    /// Fixes the positions that mean "latest" at the current end offsets. An asyncio consumer must not block, so its
+    /// lookups finish in the background.
+    pub(crate) fn wait_for_latest(self: &Arc<Self>, py: Python<'_>) -> PyResult<()> {
+        if self.is_multi_task {
+            return Ok(());
+        }
+
+        let inner = self.clone();
+        let resolving = async move { inner.lock_for_request().await?.resolve_latest().await };
+        runtime::handlers::wait_on_runtime(py, Box::pin(resolving))?.map_err(errors::client)
+    }
+
+    /// Rewinds to the in-progress messages if an exception has left the loop over them, because auto-commit would
+    /// otherwise skip them. Call this before the application reads again.
+    #[inline]
+    pub(crate) fn redeliver_if_interrupted(&self, py: Python<'_>) -> PyResult<()> {
+        if self.auto_commits && self.recipient.watch.is_interrupted() { self.redeliver_in_progress(py) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn redeliver_in_progress(&self, py: Python<'_>) -> PyResult<()> {
+        let positions = self.buffer.lock().in_progress_positions();
+        if positions.is_empty() || self.is_closing.load(Ordering::Acquire) {
+            return Ok(());
+        }
+
+        let mut reader = self.lock_reader(py)?;
+        for (name, first) in &positions {
+            reader.rewind(name, first.offset);
+            self.buffer.lock().drop_rewound(name);
+        }
+        drop(reader);
+
+        let starts: BTreeSet<_> = positions.iter().map(|(name, first)| format!("{name} at {}", first.offset)).collect();
+        let message = format!(
+            "an exception left the loop over the last messages, so they are delivered again ({}). To skip a message, \
+             catch its exception inside the loop",
+            Vec::from_iter(starts).join(", ")
+        );
+        log::now(py, log::Level::Warning, &message)
     }
 
     /// Fetches messages into the buffer, unless it already contains messages or rebalance events.
@@ -251,6 +298,13 @@ impl Inner {
             self.apply_early_seeks(reader);
         }
         for event in &events {
+            if let RebalanceEvent::Assigned(partitions) = event
+                && !partitions.is_empty()
+            {
+                self.buffer.lock().uncommitted().forget(partitions);
+                self.initialize_producers();
+            }
+
             // An iteration must not stop at the end while revoked partitions may still be reassigned to this consumer.
             match event {
                 RebalanceEvent::Assigned(_) => self.end_offsets.lock().has_assignment = true,

@@ -9,6 +9,7 @@
 //! | `buffer` | buffered and in-progress messages |
 //! | `reading`, `seeks`, `closing` | polling and iteration, seeks, and shutdown |
 //! | `positioning`, `metrics` | the methods that seek, pause and resume, and that read metrics |
+//! | `transactions` | the offsets that a transaction commits for a consumer |
 //! | `shared` | functions used by both classes |
 //! | `process` | `process`: the native part of `strandline/_workers/process.py` |
 
@@ -22,16 +23,16 @@ mod reading;
 mod seeks;
 mod shared;
 mod spec;
+mod transactions;
 
 use std::collections::HashMap;
 
-use pyo3::exceptions::PyTypeError;
+use futures_util::future::BoxFuture;
 use pyo3::prelude::*;
 use pyo3::types::{PyDict, PyList, PyTuple};
-use strandline_client::{self as client, ClientError};
-use strandline_common::ids::TopicPartition;
+use strandline_client as client;
 use strandline_config::ConfigScope;
-use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, EARLIEST, LATEST, of_current_topics};
+use strandline_network::offsets::{EARLIEST, LATEST};
 use strandline_python_runtime::call::{Call, faces, nothing};
 use strandline_python_runtime::closing::CloseCause;
 use strandline_python_runtime::coroutine::Coroutine;
@@ -49,6 +50,7 @@ use shared::{MaxRecords, Shared};
 
 pub use shared::{found_offset, found_time, timestamp_queries, with_start};
 pub use spec::ConsumerSpec;
+pub use transactions::group_offsets;
 
 /// A client that reads messages from topics, on its own or as part of a consumer group.
 ///
@@ -59,7 +61,7 @@ pub use spec::ConsumerSpec;
 ///
 /// With a `group_id`, the consumer shares partitions with the other group members. It commits the
 /// offsets of processed messages periodically and on `close()`, unless `enable_auto_commit=False`.
-/// Without a `group_id`, it reads all partitions that currently exist.
+/// Without a `group_id`, it reads all partitions, and receives every record that is sent after it was opened.
 ///
 /// Only one thread can use a consumer at a time, but `close()` is safe to call from any thread or
 /// signal handler. `seek`, `pause` and `position` raise `InvalidRequestError` for an unassigned
@@ -108,7 +110,7 @@ pub struct Consumer(Shared);
 /// Create one with `Cluster.async_consumer` or `Client.async_consumer`, or connect directly with a
 /// broker address. Iterate with `async for`, and await the methods that block in `Consumer`. Tasks can
 /// share a consumer: one can commit or seek while another waits for messages. Without a group,
-/// partitions are discovered on entering `async with` or on the first awaited call.
+/// partitions and their end offsets are looked up on entering `async with` or on the first awaited call.
 ///
 /// Cancelling a poll never loses messages, because the next poll returns them. A cancelled commit may
 /// or may not take effect. `close()` runs to completion even if cancelled, and can be awaited again.
@@ -151,37 +153,6 @@ pub struct Consumer(Shared);
 /// 3
 #[pyclass(frozen, weakref, module = "strandline")]
 pub struct AsyncConsumer(Shared);
-
-/// Returns the group metadata and the offsets that a transaction commits on behalf of a consumer.
-pub fn group_offsets(
-    consumer: &Bound<'_, PyAny>,
-    offsets: Option<&Bound<'_, PyAny>>,
-) -> PyResult<
-    impl Future<Output = client::Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>)>> + use<>,
-> {
-    let inner = if let Ok(consumer) = consumer.cast::<Consumer>() {
-        consumer.get().0.inner()?.clone()
-    } else if let Ok(consumer) = consumer.cast::<AsyncConsumer>() {
-        consumer.get().0.inner()?.clone()
-    } else {
-        let kind = consumer.get_type().name()?;
-        let message = format!("consumer is {kind}: it must be a Consumer, an AsyncConsumer or a Stream");
-        return Err(PyTypeError::new_err(message));
-    };
-    let offsets = inner.offsets_to_send(consumer.py(), offsets)?;
-    Ok(async move {
-        let reader = inner.lock_resolved().await?;
-        let no_group = || ClientError::invalid("the consumer has no group: create it with group_id");
-        let committer = reader.committer().ok_or_else(no_group)?;
-        if reader.config().auto_commit.is_some() {
-            let advice = "the consumer auto-commits its offsets, even after an aborted transaction: create it with \
-                          enable_auto_commit=False";
-            return Err(ClientError::invalid(advice));
-        }
-        let offsets = offsets.map_or_else(|| inner.handed_out(&reader), |given| inner.with_topic_ids(&reader, given));
-        Ok((committer, of_current_topics(&reader.network().view(), offsets)))
-    })
-}
 
 faces! {
     Shared
@@ -250,21 +221,23 @@ faces! {
                 None => inner.buffer.lock().finish_in_progress(),
             }
             let committing = async move {
-                let committing: std::pin::Pin<Box<dyn Future<Output = client::Result<()>> + Send>> = {
+                let (offsets, committing): (_, BoxFuture<'_, client::Result<()>>) = {
                     let reader = inner.lock_resolved().await?;
                     match offsets {
                         Some(offsets) => {
-                            inner.buffer.lock().note_commit(&offsets);
-                            Box::pin(reader.commit(Some(inner.with_topic_ids(&reader, offsets))))
+                            (offsets.clone(), Box::pin(reader.commit(Some(inner.with_topic_ids(&reader, offsets)))))
                         }
                         None => {
                             let positions = inner.handed_out(&reader);
-                            inner.buffer.lock().note_commit(&positions);
-                            Box::pin(reader.commit_positions(positions))
+                            (positions.clone(), Box::pin(reader.commit_positions(positions)))
                         }
                     }
                 };
-                committing.await
+                inner.buffer.lock().note_commit(&offsets);
+
+                committing.await?;
+                inner.buffer.lock().uncommitted().note_commit(&offsets);
+                Ok(())
             };
             Ok(Call::new(committing, nothing))
         }
@@ -468,9 +441,16 @@ faces! {
             inner.rewind_buffered(&mut reader, None);
             inner.unresolved_topics.lock().clear();
             *inner.end_offsets.lock() = Ends { has_assignment: true, ..Ends::default() };
-            reader.assign(types::names(partitions)).map_err(errors::client)?;
+            let previous = reader.assignment();
+            let partitions = types::names(partitions);
+            let removed: Vec<_> = previous.into_iter().filter(|name| !partitions.contains(name)).collect();
+            reader.assign(partitions).map_err(errors::client)?;
+            inner.buffer.lock().uncommitted().forget(&removed);
             inner.apply_early_seeks(&mut reader);
-            Ok(())
+            inner.initialize_producers();
+
+            drop(reader);
+            inner.wait_for_latest(py)
         }
 
         /// Return the subscribed topics, or the topics that currently match the subscribed pattern.

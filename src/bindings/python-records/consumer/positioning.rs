@@ -58,7 +58,9 @@ faces! {
         ///     Partitions to seek in. Defaults to all assigned partitions.
         #[pyo3(signature = (partitions=None))]
         fn seek_to_end(&self, py, partitions: Option<PartitionsArgument>) -> () {
-            self.inner()?.seek(py, types::names(partitions.unwrap_or_default()), Target::End)
+            let inner = self.inner()?;
+            inner.seek(py, types::names(partitions.unwrap_or_default()), Target::End)?;
+            inner.wait_for_latest(py)
         }
 
         /// Seek to the first record at or after a given time, or to the end if there is none.

@@ -168,6 +168,7 @@ faces! {
         /// Give the commits and the rebalances to a processor. Returns the id of the group.
         fn _begin_processing(&self, py, processor: Py<PyAny>) -> Option<String> {
             let inner = self.inner()?;
+            inner.redeliver_if_interrupted(py)?;
             let mut reader = inner.lock_reader(py)?;
             if inner.processing.borrow().is_some() {
                 return Err(errors::invalid("process is running on this consumer already: give that call more workers"));

@@ -22,9 +22,10 @@ pub(super) fn poll(
     max_records: Option<usize>,
     timeout: Option<Duration>,
 ) -> PyResult<Py<PyAny>> {
+    inner.redeliver_if_interrupted(py)?;
     inner.recipient.note_thread();
     // Asking for more messages implies that the previous ones were processed, so they may be committed.
-    inner.buffer.lock().finish_in_progress();
+    inner.buffer.lock().begin_poll();
 
     let deadline = timeout.map(|timeout| Instant::now() + timeout);
     let mut waited = false;
@@ -49,10 +50,11 @@ pub(super) fn poll(
 /// Returns the next message, or `None` when a `stop_at_end` iteration has reached the end.
 #[inline]
 pub(super) fn next(py: Python<'_>, inner: &Arc<Inner>) -> PyResult<Option<Message>> {
+    inner.redeliver_if_interrupted(py)?;
     inner.recipient.note_thread();
     {
         let mut buffer = inner.buffer.lock();
-        buffer.finish_in_progress();
+        buffer.begin_poll();
         if !inner.is_closing.load(Ordering::Relaxed)
             && buffer.events.is_empty()
             && let Some(message) = buffer.pop(py)
@@ -88,6 +90,7 @@ pub(super) fn poll_coroutine(
     poll: Option<Option<Duration>>,
 ) -> PyResult<Coroutine> {
     let inner = consumer.get().0.inner()?.clone();
+    inner.redeliver_if_interrupted(consumer.py())?;
     inner.recipient.note_task(consumer.py())?;
 
     let mut is_first_step = true;
@@ -106,7 +109,7 @@ pub(super) fn poll_coroutine(
 
         // Asking for more messages implies that the previous ones were processed, so they may be committed.
         if std::mem::take(&mut is_first_step) {
-            inner.buffer.lock().finish_in_progress();
+            inner.buffer.lock().begin_poll();
         }
         inner.check_reading()?;
         if let Some(awaitable) = inner.run_callbacks(py)? {

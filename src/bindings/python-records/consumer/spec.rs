@@ -11,6 +11,7 @@ use strandline_config::ConfigScope;
 use strandline_python_runtime::closing::MessageRecipient;
 use strandline_python_runtime::{ProcessLocal, errors};
 use strandline_python_source::ClusterSource;
+use strandline_python_source::transactions::TransactionRegistry;
 use tokio::sync::Notify;
 
 use super::closing::Revoking;
@@ -33,7 +34,13 @@ impl ConsumerSpec<'_, '_> {
         let overrides: Vec<_> = self.group_id.map(|group| ("group.id", group)).into_iter().collect();
         let values = source.values(py, ConfigScope::Consumer, self.config, self.keywords, &overrides)?;
         let mut reader = Reader::new(source.connector()?, &values).map_err(errors::client)?;
+        let has_group = reader.config().group_id.is_some();
+        let auto_commits = has_group && reader.config().auto_commit.is_some();
+        let transaction_registry = if has_group && !auto_commits { Some(TransactionRegistry::get()?) } else { None };
+
         let inner = Arc::new(Inner {
+            auto_commits,
+            transaction_registry,
             api_timeout: reader.config().api_timeout,
             identity: crate::identity::client_identity(reader.network(), reader.config().group_id.as_deref()),
             meters: metrics::ConsumerMeters::start(&mut reader),
@@ -56,6 +63,10 @@ impl ConsumerSpec<'_, '_> {
             processing: tokio::sync::watch::Sender::new(None),
         });
         source.register(&inner)?;
+        if let Some(registry) = transaction_registry {
+            registry.add_input(&inner);
+        }
+
         let consumer = Shared { inner: ProcessLocal::new("consumer", inner) };
         if !self.topics.is_empty() {
             consumer.subscribe_to(py, Some(self.topics), None, Callbacks::default())?;

@@ -14,6 +14,7 @@
 //! | `group` | the task that sends a member's requests |
 //! | `rebalance` | advancing the membership on each poll |
 //! | `commit` | explicit, periodic and pre-revoke offset commits |
+//! | `uncommitted` | detecting offsets that would skip the input of an aborted transaction |
 //! | `metrics` | counters and lag: [`ConsumerMetrics`] |
 //! | `end_offsets` | keeping the lag of stalled partitions current |
 //! | [`assignor`] | partition assignment strategies |
@@ -41,6 +42,7 @@ mod rebalance;
 mod session;
 mod subscription;
 mod topics;
+mod uncommitted;
 mod whole_topics;
 
 use std::collections::{BTreeSet, HashMap};
@@ -71,6 +73,7 @@ pub use metrics::{ConsumerMetrics, ReadAhead};
 use rebalance::ConsumerPollGuard;
 use subscription::{Assignment, ConsumerPosition};
 use topics::{Subscription, TopicPattern};
+pub use uncommitted::UncommittedRecords;
 
 /// How often polls check for partitions that an open transaction blocks.
 const TRANSACTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
+use strandline_network::config::OffsetResetStrategy;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
 
 use super::subscription::ConsumerPosition;
@@ -163,6 +164,53 @@ impl Consumer {
                 self.check_open()?;
             }
         })
+    }
+
+    /// Waits until the end offset is known in each partition that starts there, so that polls return every record that
+    /// is sent afterward. A failed lookup is left for the next poll to report.
+    ///
+    /// # Errors
+    /// [`ClientError::Timeout`] after `default.api.timeout.ms`.
+    pub fn resolve_latest(&mut self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let timeout = self.config.api_timeout;
+            let deadline = self.now() + timeout;
+            while let Some(partition) = self.first_unresolved_end() {
+                self.fetcher.start_requests();
+                let remaining = deadline.saturating_sub(self.now());
+                if remaining.is_zero() {
+                    let error = ClientError::timeout(format!("the end offset of {partition}"), timeout);
+                    return Err(error.with_cause(self.network.recent_error()));
+                }
+
+                tokio::select! {
+                    () = self.caller_wakeup.notified() => {}
+                    () = self.network.connector().clock.sleep(remaining.min(Duration::from_millis(100))) => {}
+                }
+                self.check_open()?;
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns a partition whose end offset is being looked up. Waiting for an offline or missing partition would keep
+    /// the caller from reading the others.
+    fn first_unresolved_end(&self) -> Option<TopicPartition> {
+        let starts_at_end = self.config.group_id.is_none() && self.config.offset_reset == OffsetResetStrategy::Latest;
+        let view = self.network.view();
+        let assignment = self.assignment.lock();
+
+        let unresolved = assignment.iter().find(|partition| {
+            let is_at_end = match partition.position {
+                ConsumerPosition::Unknown => starts_at_end,
+                ConsumerPosition::Reset(timestamp) => timestamp == LATEST,
+                ConsumerPosition::At(_) => false,
+            };
+            let name = &partition.name;
+            let is_offline = partition.failures > 0 && view.leader(&name.topic, name.partition).is_none();
+            is_at_end && !is_offline && !assignment.has_error(name)
+        });
+        unresolved.map(|partition| TopicPartition::clone(&partition.name))
     }
 
     /// Returns the number of offsets between the position and the end of the partition as of the last fetch, or `None`

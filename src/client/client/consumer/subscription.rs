@@ -201,6 +201,11 @@ impl Assignment {
         self.error.take().or_else(|| self.errors.remove(name))
     }
 
+    /// Returns whether an error is pending for this partition.
+    pub(super) fn has_error(&self, name: &TopicPartition) -> bool {
+        self.error.is_some() || self.errors.contains_key(name)
+    }
+
     pub(super) fn names(&self) -> Vec<TopicPartition> {
         self.partitions.keys().cloned().collect()
     }

@@ -312,6 +312,15 @@ impl Producer {
         result.map_err(|error| error.with_cause(self.network.recent_error()))
     }
 
+    /// Starts to fence earlier producers with the same `transactional.id` in the background, unless a transaction has
+    /// already done that. Does nothing without a `transactional.id`.
+    pub fn initialize_transactions(&self) {
+        let Some(transactions) = &self.accumulator.transactions else { return };
+        let now = self.network.connector().clock.monotonic();
+        transactions.handle_event(|transaction| transaction.initialize(now));
+        self.accumulator.sender_wakeup.notify_one();
+    }
+
     /// Begins a transaction. The first call fences earlier producers with the same `transactional.id`, and aborts any
     /// transaction they left open.
     ///

@@ -9,6 +9,7 @@
 //! | event | method |
 //! |---|---|
 //! | an application call, whose result comes from `take_results` | `begin`, `send_offsets`, `abandon`, `end` |
+//! | the application needs earlier producers fenced before its first transaction | `initialize` |
 //! | a batch is ready, is sent, or has failed | `may_write`, `on_batch_sent`, `on_record_failed` |
 //! | the `wake_at` deadline, or any other event | `next_request`, which returns the request to send, if any |
 //! | a response arrives, or the request fails | `on_response` |
@@ -156,6 +157,8 @@ pub struct TxnStateMachine {
     /// If the coordinator may still have an open transaction, the `committed` flag of an EndTxn to send before the next
     /// transaction. It is `true` only to repeat a commit that has already happened.
     unresolved_commit_flag: Option<bool>,
+    /// Until when the first InitProducerId is attempted without a waiting call.
+    initialize_until: Option<Duration>,
     /// Whether the next transaction needs a new epoch from InitProducerId.
     needs_new_epoch: bool,
     /// The error that has made the producer permanently unusable.
@@ -184,6 +187,7 @@ impl TxnStateMachine {
             uses_transaction_v2: false,
             has_fetched_txn_version: false,
             unresolved_commit_flag: None,
+            initialize_until: None,
             needs_new_epoch: false,
             fatal_error: None,
             in_flight: None,
@@ -246,6 +250,14 @@ impl TxnStateMachine {
         self.failure().unwrap_or_else(|| {
             ClientError::invalid("no transaction is open: with a transactional.id, records are sent in a transaction")
         })
+    }
+
+    /// Obtains the producer's first epoch without beginning a transaction. After a failure, the first `begin` tries
+    /// again and reports the error.
+    pub(crate) fn initialize(&mut self, now: Duration) {
+        if self.identity.is_none() && self.fatal_error.is_none() {
+            self.initialize_until = Some(now + self.max_block);
+        }
     }
 
     /// Begins a transaction.

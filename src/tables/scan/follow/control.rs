@@ -1,9 +1,11 @@
 //! Manual control of a [`TopicTailReader`]: rebalance events, seeking, pausing, and offsets for transactions.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use strandline_client::ClientError;
-use strandline_client::consumer::RebalanceEvent;
+use strandline_client::consumer::{RebalanceEvent, UncommittedRecords};
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::{CommittedOffset, ConsumerGroupMetadata, LATEST, of_current_topics};
 
@@ -26,6 +28,14 @@ impl TopicTailReader {
     /// # Errors
     /// [`ClientError::Invalid`] for a partition that is not assigned, or a negative offset.
     pub fn seek(&mut self, offsets: &BTreeMap<i32, Offset>) -> Result<(), ClientError> {
+        self.set_positions(offsets)?;
+
+        let names: Vec<_> = offsets.keys().map(|partition| self.topic_partition(*partition)).collect();
+        self.uncommitted_records.lock().note_seek(&names);
+        Ok(())
+    }
+
+    fn set_positions(&mut self, offsets: &BTreeMap<i32, Offset>) -> Result<(), ClientError> {
         offsets.iter().try_for_each(|(partition, offset)| {
             let name = self.topic_partition(*partition);
             self.consumer.seek(&name, *offset)?;
@@ -83,9 +93,11 @@ impl TopicTailReader {
     /// Returns the group metadata and the offsets that a transaction needs in order to commit the rows returned so far.
     ///
     /// # Errors
-    /// [`ClientError::Invalid`] if the stream has no group or commits automatically.
+    /// [`ClientError::Invalid`] if the stream has no group or commits automatically. TRANSACTION_ABORTABLE if the
+    /// offsets would skip the input of an aborted transaction, to which the reader is then rewound.
     pub fn offsets_to_send(
-        &self,
+        &mut self,
+        transactional_id: &str,
     ) -> Result<(ConsumerGroupMetadata, HashMap<TopicPartition, CommittedOffset>), ClientError> {
         let no_group = || ClientError::invalid("the stream has no group: create it with group_id");
         let committer = self.consumer.committer().ok_or_else(no_group)?;
@@ -94,7 +106,54 @@ impl TopicTailReader {
                 "the stream commits offsets automatically, even for aborted transactions: create it with commit=False",
             ));
         }
+        self.check_aborted_input(transactional_id)?;
+
         Ok((committer, of_current_topics(&self.consumer.network().view(), self.offsets_to_commit())))
+    }
+
+    fn check_aborted_input(&mut self, transactional_id: &str) -> Result<(), ClientError> {
+        // With commit limits, the caller reads ahead, so a read does not mean that it has dropped earlier rows.
+        if !self.commit_limits.is_empty() {
+            return Ok(());
+        }
+
+        let mut records = self.uncommitted_records.lock();
+        records.retain_partitions(&self.consumer.assignment());
+        let Some(offsets) = records.take_rewind(transactional_id, None) else { return Ok(()) };
+        drop(records);
+
+        self.set_positions(&offsets.into_iter().map(|(name, offset)| (name.partition, offset)).collect())?;
+        Err(UncommittedRecords::rewind_error())
+    }
+
+    /// Rewinds to the rows that the next automatic commit would cover, because the caller has failed to process them.
+    ///
+    /// # Errors
+    /// [`ClientError::Closed`] if the reader is closed.
+    pub fn redeliver_uncommitted(&mut self) -> Result<(), ClientError> {
+        if !self.auto_commits {
+            return Ok(());
+        }
+
+        let mut records = self.uncommitted_records.lock();
+        records.retain_partitions(&self.consumer.assignment());
+        let offsets = records.take_starts();
+        drop(records);
+
+        if !offsets.is_empty() {
+            tracing::warn!(
+                target: "strandline::client",
+                "an exception left the loop over topic {}, so its last batch is delivered again. To skip a batch, catch \
+                 its exception inside the loop",
+                self.topic
+            );
+        }
+        self.set_positions(&offsets.into_iter().map(|(name, offset)| (name.partition, offset)).collect())
+    }
+
+    /// Returns the state to which transactions report their commits and aborts.
+    pub fn uncommitted_records(&self) -> &Arc<Mutex<UncommittedRecords>> {
+        &self.uncommitted_records
     }
 
     /// Replaces the highest offsets that may be committed, for a caller that holds back some of the returned rows.

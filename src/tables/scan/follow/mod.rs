@@ -25,8 +25,9 @@ use std::time::Duration;
 use arrow_array::RecordBatch;
 use arrow_schema::{Field, Fields, Schema, SchemaRef};
 use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
 use strandline_client::ClientError;
-use strandline_client::consumer::{Consumer, FetchedBatch, PollResult, RebalanceEvent};
+use strandline_client::consumer::{Consumer, FetchedBatch, PollResult, RebalanceEvent, UncommittedRecords};
 use strandline_common::ids::{Offset, Timestamp, TopicPartition, Uuid};
 use strandline_network::MetadataRequestScope;
 use strandline_network::offsets::{CommittedOffset, EARLIEST, LATEST};
@@ -71,6 +72,8 @@ pub struct TopicTailReader {
     buffer: FetchedBatchBuffer,
     /// The next offset to commit for each partition with uncommitted progress.
     uncommitted: HashMap<TopicPartition, CommittedOffset>,
+    /// The returned rows that no commit covers, including those of transactions. Other threads report aborts to it.
+    uncommitted_records: Arc<Mutex<UncommittedRecords>>,
     /// The highest offset that may be committed for each partition that has a limit.
     commit_limits: BTreeMap<i32, Offset>,
     /// Partitions that the group has assigned, and that have no position yet.
@@ -146,6 +149,7 @@ impl TopicTailReader {
             limits: RowBatchLimits { batch_rows: spec.batch_rows.max(1), max_wait },
             buffer: FetchedBatchBuffer::default(),
             uncommitted: HashMap::new(),
+            uncommitted_records: Arc::default(),
             commit_limits: BTreeMap::new(),
             unpositioned: Vec::new(),
             revoked: Vec::new(),
@@ -206,6 +210,7 @@ impl TopicTailReader {
                 self.auto_commit().await?;
             }
             self.returned_at = None;
+            self.uncommitted_records.lock().note_poll();
             self.discard_revoked_offsets();
 
             // The last poll may have buffered rows from a recreated topic.
@@ -308,6 +313,7 @@ impl TopicTailReader {
             if !offsets.is_empty() || self.consumer.config().group_id.is_none() {
                 self.consumer.commit(Some(offsets.clone())).await?;
             }
+            self.uncommitted_records.lock().note_commit(&offsets);
             self.uncommitted.retain(|name, pending| offsets.get(name).is_none_or(|done| done.offset < pending.offset));
             Ok(())
         })
@@ -379,7 +385,10 @@ impl TopicTailReader {
         }
 
         match event {
-            RebalanceEvent::Assigned(partitions) => self.unpositioned.extend(partitions),
+            RebalanceEvent::Assigned(partitions) => {
+                self.uncommitted_records.lock().forget(&partitions);
+                self.unpositioned.extend(partitions);
+            }
             RebalanceEvent::Revoked(partitions) => {
                 self.unpositioned.retain(|name| !partitions.contains(name));
                 if self.buffer.batches.is_empty() && self.events.is_none() {
@@ -561,6 +570,9 @@ impl TopicTailReader {
         self.returned_at = Some(self.now());
         for batch in self.buffer.take(record_batch.num_rows()) {
             self.positions.insert(batch.partition().partition, batch.next_offset());
+            if let Some(first) = batch.records().next() {
+                self.uncommitted_records.lock().note_returned(batch.partition(), first.offset..batch.next_offset());
+            }
             let leader_epoch = batch.leader_epoch();
             let topic_id = self.topic_id;
             let committed = CommittedOffset { leader_epoch, topic_id, ..CommittedOffset::new(batch.next_offset()) };

@@ -164,6 +164,8 @@ impl TxnStateMachine {
 
     /// Handles a non-retriable error. `has_response` is set if the error came from a broker's response.
     fn on_rejection(&mut self, txn_request: InFlightTxnRequest, error: ClientError, has_response: bool) {
+        self.initialize_until = None;
+
         let is_fenced = matches!(error.code(), Some(ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH));
         match txn_request {
             // A transaction that has written nothing cannot have timed out.

@@ -48,6 +48,9 @@ impl TxnStateMachine {
     pub(super) fn due_request(&self) -> Option<InFlightTxnRequest> {
         match self.phase {
             TransactionPhase::Beginning(_) => self.preparatory_request(),
+            TransactionPhase::Idle if self.initialize_until.is_some() && self.identity.is_none() => {
+                self.preparatory_request()
+            }
             TransactionPhase::Open if !self.current.partitions_to_add.is_empty() => {
                 Some(InFlightTxnRequest::AddPartitions(self.current.partitions_to_add.clone()))
             }
@@ -128,6 +131,8 @@ impl TxnStateMachine {
 
     /// Fails the calls that have timed out.
     fn expire_calls(&mut self, now: Duration) {
+        self.initialize_until.take_if(|deadline| *deadline <= now);
+
         let late = |waiting: &PendingTxnOperation| waiting.deadline <= now;
         if self.current.offsets.front().is_some_and(|first| late(&first.operation)) {
             let error = self.timeout_error();
