@@ -170,6 +170,7 @@ __all__ = [
     "_partition_hashes",
     "_read_image_variables",
     "_total_size",
+    "_watch_sigterm",
     "connect",
     "main",
     "open_log",
@@ -299,6 +300,7 @@ def _after_fork() -> None: ...
 def _at_exit() -> bool: ...
 def _commit_soon() -> None: ...
 def _flush_log() -> None: ...
+def _watch_sigterm() -> None: ...
 def _monotonic() -> float:
     """Return the seconds since some moment in this process."""
 
@@ -4876,7 +4878,7 @@ class _Scannable:
         """Read the latest record for each key, either now or as of a given time.
 
         Within a partition, the record with the highest offset wins. Across partitions, the newest timestamp
-        wins. Tombstones delete their key, and records without a key are skipped.
+        wins. Tombstones delete their key. A record without a key raises `ValueError`, unless `errors="null"`.
 
         This method reads all keys once, so memory usage grows with the number of distinct keys. Only the
         latest records are decoded. It raises `OffsetOutOfRangeError` if retention or compaction has removed
@@ -5762,7 +5764,7 @@ class Topic(_Scannable):
 
         The call returns once the mapping reflects every record that was readable when the call began. A
         background thread then applies new records, so lookups make no request. Tombstones delete their key.
-        Records without a key and records of aborted transactions are skipped.
+        Records of aborted transactions are skipped. If a record has no key, iteration raises `ValueError`.
 
         Parameters
         ----------
@@ -7586,7 +7588,9 @@ class NativeScan:
         """The formats of its keys and its values."""
     def displayed(self) -> NativeScan:
         """Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them."""
-    def last_records(self, before: int | None, is_open_ended: bool) -> tuple[NativeScan, bool]:
+    def last_records(
+        self, before: int | None, is_open_ended: bool, requires_keys: bool = False
+    ) -> tuple[NativeScan, bool]:
         """Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
         return whether compaction may have removed such a record. An open-ended search may read beyond the scan's end.
         """
@@ -7688,6 +7692,8 @@ class NativeStream:
         """Pause or resume these partitions."""
     def paused(self) -> list[int]:
         """Return the paused partitions."""
+    def commit_if_automatic(self) -> None:
+        """Commit as the next read would: only if the stream has a group and commits automatically."""
     def limit_commits(self, offsets: dict[int, int]) -> None:
         """Never commit beyond these offsets, until the next call. Other partitions have no limit."""
     def end_offsets(self) -> dict[int, int]:

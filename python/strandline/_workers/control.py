@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from strandline._base.clock import monotonic
 from strandline._base.system import after_fork
+from strandline._strandline import _watch_sigterm
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterator
@@ -170,6 +171,8 @@ def _restore_sigterm_action(handler: _SigtermHandler, control: Control) -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
         if handler.has_received_sigterm:
             signal.raise_signal(signal.SIGTERM)
+        # Installing the loop's handler removed the native one, which flushes the producers.
+        _watch_sigterm()
 
 
 def complete[T](coroutine: Coroutine[Any, Any, T]) -> T:

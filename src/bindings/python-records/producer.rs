@@ -136,6 +136,7 @@ impl Shared {
 
     #[inline]
     fn inner(&self) -> PyResult<&Arc<ProducerState>> {
+        runtime::sigterm::watch()?;
         self.inner.get()
     }
 

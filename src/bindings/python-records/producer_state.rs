@@ -187,6 +187,10 @@ impl Close for ProducerState {
         Ok(None)
     }
 
+    fn is_producer(&self) -> bool {
+        true
+    }
+
     fn set_cause(&self, cause: &str) {
         self.sender().set_close_cause(cause);
     }

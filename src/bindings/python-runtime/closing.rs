@@ -42,6 +42,11 @@ pub trait Close: Send + Sync {
     fn is_broker(&self) -> bool {
         false
     }
+
+    /// Returns whether this is a producer. SIGTERM closes only producers.
+    fn is_producer(&self) -> bool {
+        false
+    }
 }
 
 /// The event that triggered a close.
@@ -238,6 +243,14 @@ impl CloseRegistry {
     pub fn set_cause(&self, cause: &str) {
         let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
         open.iter().for_each(|object| object.set_cause(cause));
+    }
+
+    /// Closes the producers. A producer that does not close in time is abandoned.
+    pub async fn close_producers(&self, within: Duration) {
+        let open: Vec<_> = self.0.lock().iter().filter_map(Weak::upgrade).collect();
+        let producers = open.into_iter().filter(|resource| resource.is_producer());
+        let closing = futures_util::future::join_all(producers.map(|producer| producer.close(within)));
+        let _ = tokio::time::timeout(within + GRACE, closing).await;
     }
 
     /// Closes all resources, clients before brokers. A resource that does not close in time is abandoned.

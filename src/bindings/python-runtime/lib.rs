@@ -1,6 +1,6 @@
 //! The Tokio runtime behind every Python object, and the functions for blocking on it.
 //!
-//! There is one runtime per process, created on first use. Three interpreter events would break a plain static, and are
+//! There is one runtime per process, created on first use. Four interpreter events would break a plain static, and are
 //! handled here:
 //!
 //! | event | problem | solution |
@@ -8,6 +8,7 @@
 //! | `os.fork()` | the runtime's threads do not exist in the child, so their locks may never be released | the child leaks the old runtime and creates its own. Objects are wrapped in [`ProcessLocal`], which in the child returns an error on use and leaks its value on drop |
 //! | Ctrl-C | Python runs signal handlers only in a thread that holds the GIL | a blocking wait reacquires the GIL every 100 ms to let handlers run; see [`handlers`] |
 //! | exit | a thread that reacquires the GIL during interpreter shutdown never resumes, so it cannot close its resources | an `atexit` hook closes all open resources ([`closing`]) within a time limit. A thread whose wait ends after that blocks forever. Other libraries' threads get an error instead; see [`foreign`] |
+//! | SIGTERM | its default action skips the exit hook, which loses buffered records | a native handler flushes the producers first; see [`sigterm`] |
 //!
 //! Never hold a Rust lock while Python code can run, which includes creating any object or exception. The garbage
 //! collector may hand the GIL to another thread, which deadlocks if it then waits for that lock.
@@ -33,6 +34,8 @@ pub mod lost_records;
 pub mod objects;
 pub mod paths;
 pub mod signals;
+#[cfg_attr(not(unix), path = "sigterm_windows.rs")]
+pub mod sigterm;
 pub mod spelling;
 pub mod tokens;
 pub mod types;
@@ -101,6 +104,7 @@ pub fn _after_fork() {
     CURRENT.store(std::ptr::null_mut(), Ordering::Release);
     handlers::forget_interrupted_waits();
     foreign::forget_threads();
+    sigterm::forget_parent();
     // Only the forking thread exists in the child, and it holds the GIL.
     THREADS_WITHOUT_GIL.store(0, Ordering::Relaxed);
 }
@@ -121,8 +125,12 @@ pub fn _at_exit(py: Python<'_>) -> bool {
     }
     py.detach(foreign::close);
 
-    IS_EXIT_THREAD.set(true);
     let is_first = !ENDING.swap(true, Ordering::SeqCst);
+    if !is_first {
+        // Exiting normally would cut short the flush that SIGTERM has started.
+        sigterm::park_if_received();
+    }
+    IS_EXIT_THREAD.set(true);
     if !is_first {
         return false;
     }
@@ -149,6 +157,7 @@ pub fn _at_exit(py: Python<'_>) -> bool {
     }
     // If `logging` has already shut down, the warnings are dropped.
     let _ = log::all(py);
+    sigterm::finish(py, process);
     // This comes last, because the delivery callbacks in the hooks above may observe failures.
     lost_records::fail_exit_if_any(py, &process.lost_records)
 }

@@ -48,6 +48,11 @@ impl LostRecordsRegistry {
         registered.push(lost);
     }
 
+    /// Returns whether nothing is left to report.
+    pub fn is_empty(&self) -> bool {
+        self.0.lock().iter().all(|lost| lost.is_empty())
+    }
+
     /// Reports all failures, and returns whether there were any. Only one producer's failures can be raised, so the
     /// others are logged.
     pub fn report(&self, py: Python<'_>, reporting: Reporting) -> PyResult<bool> {

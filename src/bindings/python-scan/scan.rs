@@ -319,13 +319,29 @@ impl NativeScan {
 
     /// Return the scan of the last record of each key, among those `before` a time in milliseconds if there is one. Also
     /// return whether compaction may have removed such a record. An open-ended search may read beyond the scan's end.
-    fn last_records(&self, py: Python<'_>, before: Option<i64>, is_open_ended: bool) -> PyResult<(NativeScan, bool)> {
+    #[pyo3(signature = (before, is_open_ended, requires_keys=false))]
+    fn last_records(
+        &self,
+        py: Python<'_>,
+        before: Option<i64>,
+        is_open_ended: bool,
+        requires_keys: bool,
+    ) -> PyResult<(NativeScan, bool)> {
         let mut search = LatestByKeySearch::new(self.readable()?, before, is_open_ended).map_err(errors::scan)?;
         let mut has_more = true;
         // Each batch is a separate call, so that Ctrl-C interrupts the read.
         while has_more {
             (has_more, search) = work::run(py, move || search.advance().map(|has_more| (has_more, search)))?;
             warn_of_lost(py, &search.take_lost())?;
+
+            if requires_keys && let Some((partition, offset)) = search.first_keyless() {
+                let topic = self.readable()?.topic();
+                return Err(PyValueError::new_err(format!(
+                    "the record at offset {offset} of {topic}-{partition} has no key, so the latest record per key \
+                     would omit it: send records with key=, or pass errors=\"null\" (--errors null on the command \
+                     line) to skip those without a key"
+                )));
+            }
         }
         let may_lack_history = search.may_lack_history();
         let scan = runtime::outside(py, move || search.into_scan());

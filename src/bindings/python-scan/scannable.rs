@@ -268,7 +268,7 @@ macro_rules! scannable {
             /// Read the latest record for each key, either now or as of a given time.
             ///
             /// Within a partition, the record with the highest offset wins. Across partitions, the newest timestamp
-            /// wins. Tombstones delete their key, and records without a key are skipped.
+            /// wins. Tombstones delete their key. A record without a key raises `ValueError`, unless `errors="null"`.
             ///
             /// This method reads all keys once, so memory usage grows with the number of distinct keys. Only the
             /// latest records are decoded. It raises `OffsetOutOfRangeError` if retention or compaction has removed

@@ -580,6 +580,12 @@ impl NativeStream {
         inner.wait(py, |mut follow| Box::pin(async move { follow.commit().await }))?.map_err(errors::scan)
     }
 
+    /// Commit as the next read would: only if the stream has a group and commits automatically.
+    fn commit_if_automatic(&self, py: Python<'_>) -> PyResult<()> {
+        let inner = self.inner.get()?;
+        inner.wait(py, |mut follow| Box::pin(async move { follow.commit_if_automatic().await }))?.map_err(errors::scan)
+    }
+
     /// Never commit beyond these offsets, until the next call. Other partitions have no limit.
     fn limit_commits(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         self.inner.get()?.lock_reader(py)?.limit_commits(offsets);

@@ -68,6 +68,8 @@ mod _strandline {
     #[pymodule_export]
     use strandline_python_runtime::log::_flush_log;
     #[pymodule_export]
+    use strandline_python_runtime::sigterm::_watch_sigterm;
+    #[pymodule_export]
     use strandline_python_runtime::{_after_fork, _at_exit};
     #[pymodule_export]
     use strandline_python_scan::batches::{NativeBatch, NativeBatches};

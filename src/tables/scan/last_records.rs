@@ -33,6 +33,7 @@ pub struct LatestByKeySearch {
     has_later_records: bool,
     has_gaps: bool,
     lost: Vec<LostRange>,
+    first_keyless: Option<(i32, Offset)>,
     keys: KeyIndex,
 }
 
@@ -57,6 +58,7 @@ impl LatestByKeySearch {
             has_later_records: false,
             has_gaps: false,
             lost: Vec::new(),
+            first_keyless: None,
             keys: KeyIndex::default(),
         })
     }
@@ -133,6 +135,8 @@ impl LatestByKeySearch {
                     is_tombstone: tombstones.value(row),
                 };
                 self.keys.add(keys.value(row), record);
+            } else if !tombstones.value(row) {
+                self.first_keyless.get_or_insert((partitions.value(row), offsets.value(row)));
             }
         }
     }
@@ -140,6 +144,11 @@ impl LatestByKeySearch {
     /// Takes the deleted offsets that the search has skipped since the last call.
     pub fn take_lost(&mut self) -> Vec<LostRange> {
         std::mem::take(&mut self.lost)
+    }
+
+    /// Returns the partition and offset of the first record that was skipped because it has a value but no key.
+    pub fn first_keyless(&self) -> Option<(i32, Offset)> {
+        self.first_keyless
     }
 
     /// Returns whether compaction may have replaced a record with one after the cutoff or the scan's end.

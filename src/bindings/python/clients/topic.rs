@@ -508,7 +508,7 @@ impl Topic {
     ///
     /// The call returns once the mapping reflects every record that was readable when the call began. A
     /// background thread then applies new records, so lookups make no request. Tombstones delete their key.
-    /// Records without a key and records of aborted transactions are skipped.
+    /// Records of aborted transactions are skipped. If a record has no key, iteration raises `ValueError`.
     ///
     /// Parameters
     /// ----------

@@ -319,6 +319,14 @@ impl TopicTailReader {
         })
     }
 
+    /// Commits as a request for the next batch would, for a caller that returns buffered rows without reading.
+    ///
+    /// # Errors
+    /// The errors of [`Consumer::commit`], except those caused by a rebalance.
+    pub fn commit_if_automatic(&mut self) -> BoxFuture<'_, Result<(), ScanError>> {
+        Box::pin(async move { if self.auto_commits { self.auto_commit().await } else { Ok(()) } })
+    }
+
     /// Leaves the group and closes all connections, without committing the last batch's offsets.
     pub fn close(&mut self, within: Duration) -> BoxFuture<'_, ()> {
         Box::pin(async move {
