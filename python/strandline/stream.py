@@ -197,7 +197,11 @@ class Stream:
 
         Calling this method again has no effect.
         """
-        self._handle.close()
+        try:
+            if self._merge is not None:
+                self._merge.commit_finished_batches()
+        finally:
+            self._handle.close()
 
     def __iter__(self) -> Iterator[pyarrow.RecordBatch]:
         """Return an iterator over the batches."""
@@ -257,7 +261,8 @@ def merge(
     With `time`, rows are yielded in event time order across all topics and partitions, so a batch can be as short as
     one row. Ties are ordered by stream, partition and offset. The merge buffers rows until no earlier row can arrive,
     and pauses partitions that are far ahead. Commits and `Stream.positions` stop at each partition's first row that has
-    not been yielded, so resuming from them loses no row, but can repeat rows that were out of order.
+    not been yielded, so resuming from them loses no row, but can repeat rows that were out of order. Streams with a
+    `group_id` commit every second, and when the loop ends. After a `break` or an exception, the last batch is repeated.
 
     Parameters
     ----------
@@ -341,6 +346,9 @@ def _in_time_order(streams: list[Stream], ordered: OrderedMerge) -> Iterator[tup
     try:
         for index, batch in ordered.batches():
             yield streams[index], batch
+    except GeneratorExit:
+        ordered.commit_finished_batches()
+        raise
     finally:
         for stream in streams:
             if stream._merge is ordered:

@@ -2,29 +2,37 @@
 
 from __future__ import annotations
 
+import logging
 import warnings
 from contextlib import suppress
 from dataclasses import dataclass, field
 from numbers import Real
+from threading import get_ident
 from time import sleep
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from strandline._base.clock import monotonic
 from strandline._base.times import NANOS
 from strandline._merging.columns import by_partition, position_columns
 from strandline._merging.order import EventTimeOrder, PartitionId
-from strandline.errors import ClosedError, InvalidRequestError
+from strandline.errors import ClosedError, InvalidRequestError, KafkaError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     import pyarrow as pa
 
+    from strandline._merging.order import Release
     from strandline._strandline import NativeStream
 
     # Waits up to a timeout for a batch from any of the streams with these indexes.
     _Read = Callable[[list[int], float], tuple[int, pa.RecordBatch] | None]
 
+LOG = logging.getLogger("strandline")
+# The time between commits while buffered rows are yielded, in seconds. Each read commits too.
+COMMIT_INTERVAL = 1.0
+# Finding the offsets sorts the buffered rows, so the next commit waits at least this multiple of that time.
+_COMMIT_PAUSE_FACTOR = 20
 # A partition that is ahead of the slowest one is paused once it has buffered its share of this many bytes.
 READ_AHEAD_BYTES = 128 << 20
 # The limit for all buffered rows, which equals a pipeline's default.
@@ -90,6 +98,14 @@ class _Input:
         return [number for number in partitions if self.positions.get(number, 0) < self.ends.get(number, 0)]
 
 
+class _YieldedBatch(NamedTuple):
+    """The batch that the caller is processing."""
+
+    release: Release
+    row_count: int
+    thread_id: int
+
+
 class OrderedMerge:
     """One merge in event time order. It controls its streams from the first read until `stop`."""
 
@@ -111,6 +127,9 @@ class OrderedMerge:
         self._options = options
         self._order = EventTimeOrder(None if options.lateness is None else round(options.lateness * 1e9))
         self._is_stopped = False
+        self._has_groups = any(stream.group_id is not None for stream in streams)
+        self._current_batch: _YieldedBatch | None = None
+        self._next_commit_at = 0.0
 
         # The seconds spent waiting for rows. Time that the caller spends on a batch makes no partition idle.
         self._polled_seconds = 0.0
@@ -221,6 +240,7 @@ class OrderedMerge:
             return
 
         pace = self._options.pace
+        self._next_commit_at = monotonic() + COMMIT_INTERVAL
         for index, rows, time in release.batches(splits_times=pace is not None):
             if pace is not None:
                 self._wait_until_due(index, time, pace)
@@ -231,8 +251,43 @@ class OrderedMerge:
             if is_closed_by_user:
                 continue
 
+            if not self._has_groups:
+                yield index, rows
+                self.check_not_stopped()
+                continue
+
+            self._current_batch = _YieldedBatch(release, len(rows), get_ident())
             yield index, rows
+            self._current_batch = None
             self.check_not_stopped()
+            if monotonic() >= self._next_commit_at:
+                self._commit()
+
+    def _commit(self) -> None:
+        """Commit the yielded rows of the streams that commit automatically."""
+        started_at = monotonic()
+        self.limit_commits()
+        pause = max(COMMIT_INTERVAL, _COMMIT_PAUSE_FACTOR * (monotonic() - started_at))
+
+        for stream in self._streams:
+            with suppress(ClosedError):
+                stream.commit_if_automatic()
+        self._next_commit_at = monotonic() + pause
+
+    def commit_finished_batches(self) -> None:
+        """Commit all batches but the last, which the caller may have left unfinished, before the merge ends."""
+        batch = self._current_batch
+        # Only the thread that iterates knows that the merge is not running.
+        if batch is None or batch.thread_id != get_ident() or self._is_stopped:
+            return
+
+        batch.release.yielded_count -= batch.row_count
+        try:
+            self._commit()
+        except KafkaError as error:
+            LOG.warning("merge could not commit its last offsets, so the next run repeats rows: %s", error)
+        finally:
+            batch.release.yielded_count += batch.row_count
 
     def check_not_stopped(self) -> None:
         """Raise if the caller or a rebalance callback has taken back a stream."""
@@ -331,7 +386,7 @@ class OrderedMerge:
 
     def limit_commits(self) -> None:
         """Keep all commits from covering a row that has not been yielded."""
-        if self._is_stopped or all(stream.group_id is None for stream in self._streams):
+        if self._is_stopped or not self._has_groups:
             return
         for stream, positions in zip(self._streams, self.positions(), strict=True):
             with suppress(ClosedError):

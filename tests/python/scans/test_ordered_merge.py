@@ -4,6 +4,7 @@ import datetime as dt
 import random
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
@@ -99,6 +100,37 @@ def test_commits_cover_only_yielded_rows(own: sl.Cluster, commits_explicitly: bo
             assert {*rows["id"][: committed(own, topic)[partition]]} <= received
     assert len(received) == 600
     assert [own.topic(topic).scan(sl.committed("g")).count() for topic in "ab"] == [0, 0]
+
+
+@pytest.mark.parametrize("ending", ["break", "close", "exception"])
+def test_ending_a_merge_commits_all_but_its_last_batch(own: sl.Cluster, ending: str) -> None:
+    send(own, "a", [1, 3, 5, 7])
+    send(own, "b", [2, 4, 6])
+    with suppress(ZeroDivisionError), bounded(own, "a", group_id="g") as a, bounded(own, "b", group_id="g") as b:
+        merged = sl.merge(a, b, time="ts")
+        assert [*islice(values(merged), 5)] == [1, 2, 3, 4, 5]
+        if ending == "break":
+            del merged
+        elif ending == "exception":
+            raise ZeroDivisionError
+    assert (committed(own, "a"), committed(own, "b")) == ({0: 2}, {0: 2})
+
+
+@pytest.mark.parametrize("commit", [True, False])
+def test_merge_commits_while_it_yields_a_backlog(
+    own: sl.Cluster, monkeypatch: pytest.MonkeyPatch, commit: bool
+) -> None:
+    now = [0.0]
+    monkeypatch.setattr(reader, "monotonic", lambda: now[0])
+    send(own, "a", [1, 3, 5, 7])
+    send(own, "b", [2, 4, 6])
+    with bounded(own, "a", group_id="g", commit=commit) as a:
+        times = values(sl.merge(a, bounded(own, "b"), time="ts"))
+        assert [*islice(times, 3)] == [1, 2, 3]
+        now[0] += reader.COMMIT_INTERVAL
+        assert next(times) == 4
+        assert committed(own, "a") == {0: 2 if commit else 0}
+    assert committed(own, "a") == {0: 2 if commit else 0}
 
 
 def test_transaction_commits_only_yielded_rows(own: sl.Cluster) -> None:
