@@ -216,7 +216,12 @@ def _scans(
         if is_latest:
             has_end = end not in (None, "latest") and as_of is None
             records = latest.select(
-                topic, records, as_of, requires_all_keys=not latest.is_earliest(start), has_end=has_end
+                topic,
+                records,
+                as_of,
+                requires_all_keys=not latest.is_earliest(start),
+                has_end=has_end,
+                skips_keyless=latest.tolerates_errors(options),
             )
         scans[name] = latest.shaped(topic, records, **options)
     return scans

@@ -13,7 +13,7 @@ from strandline import errors
 from strandline._base.arguments import convert
 from strandline._base.clock import monotonic
 from strandline.mapping._follower import Follower
-from strandline.mapping._formats import Formats
+from strandline.mapping._formats import KEY_FORMAT_ADVICE, Formats
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Hashable, ItemsView, Iterator, ValuesView
@@ -60,20 +60,28 @@ class _BaseMapping(Mapping[Any, Any]):
         formats = self._formats
         record = self._records().get(formats.stored_key(key))
         if record is None:
+            self._require_usable_keys()
             raise formats.missing_key(key)
         return formats.value_of(record)
 
     def __contains__(self, key: object) -> bool:
         """Return whether a key has a value, without decoding that value."""
-        return self._formats.stored_key(key) in self._records()
+        if self._formats.stored_key(key) in self._records():
+            return True
+        self._require_usable_keys()
+        return False
 
     def __len__(self) -> int:
         """Return the number of keys."""
-        return len(self._records())
+        count = len(self._records())
+        self._require_usable_keys()
+        return count
 
     def __iter__(self) -> Iterator[Any]:
         """Iterate over a snapshot of the keys."""
-        return map(self._formats.public_key, list(self._records()))
+        keys = list(self._records())
+        self._require_all_keys()
+        return map(self._formats.public_key, keys)
 
     def copy(self) -> dict[Any, Any]:
         """Return a snapshot as a dict.
@@ -81,7 +89,9 @@ class _BaseMapping(Mapping[Any, Any]):
         Unlike `dict(mapping)`, this cannot fail because a key is deleted during the call.
         """
         formats = self._formats
-        return {formats.public_key(key): formats.value_of(record) for key, record in self._records().copy().items()}
+        records = self._records().copy()
+        self._require_all_keys()
+        return {formats.public_key(key): formats.value_of(record) for key, record in records.items()}
 
     def items(self) -> ItemsView[Any, Any]:
         """Return a snapshot of the keys and values."""
@@ -100,16 +110,33 @@ class _BaseMapping(Mapping[Any, Any]):
         failure = self._follower.failure
         if failure is not None:
             return f"<{type(self).__name__}: {failure.message}>"
-        count = len(self._follower.current)
+        count = len(self._follower.records.current)
         return f"<{type(self).__name__} of '{self.topic}': {count:,} {'key' if count == 1 else 'keys'}>"
 
     def _records(self) -> dict[Hashable, Record]:
         follower = self._follower
         # A follower that stops sets `failure` before it drops its records.
-        records = follower.current
+        records = follower.records.current
         if follower.failure is not None:
             follower.failure.raise_error()
         return records
+
+    def _require_usable_keys(self) -> None:
+        """Raise if every lookup would miss, although the topic has records."""
+        if self._follower.records.has_only_unusable_keys:
+            self._require_all_keys()
+
+    def _require_all_keys(self) -> None:
+        """Raise if the mapping cannot list every record under a decoded key."""
+        records = self._follower.records
+        if key_errors := records.undecodable_key_errors():
+            raise ValueError(f"{key_errors[0]}. {KEY_FORMAT_ADVICE}")
+        if records.keyless_count:
+            problem = (
+                f"topic {self.topic!r} has records without a key ({records.keyless_count:,}), which a mapping omits"
+            )
+            advice = 'send records with key=, or read the keyed records with topic.latest(errors="null")'
+            raise ValueError(f"{problem}: {advice}")
 
     def _raise_if_wait_failed(self, future: futures.Future[None], timeout: float | None) -> None:
         """Raise if a wait ended because of its timeout or a failure."""
@@ -117,6 +144,7 @@ class _BaseMapping(Mapping[Any, Any]):
             problem = f"the mapping of topic {self.topic!r} did not catch up within {timeout:g} s"
             raise errors.RequestTimedOutError(f"{problem}: {self._follower.describe_delay()}")
         self._records()
+        self._require_usable_keys()
 
 
 class TopicMapping(_BaseMapping):

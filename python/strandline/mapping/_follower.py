@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
+import time
 from collections import deque
 from concurrent.futures import Future
 from contextlib import suppress
@@ -19,15 +20,14 @@ from typing import TYPE_CHECKING, NamedTuple, NoReturn
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._base.system import after_fork
+from strandline.mapping._compaction import may_have_lost_tombstones
+from strandline.mapping._latest import LatestRecords
 from strandline.mapping._reader import LOG, RETRY_DELAY, Reader
 from strandline.types import TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable
-
     from strandline._base.clients import Connected
     from strandline.mapping._formats import Formats
-    from strandline.mapping._latest import Record
 
 # The interval between checks, in seconds.
 CHECK_INTERVAL = 1.0
@@ -59,8 +59,11 @@ class Failure(NamedTuple):
 class _Check(NamedTuple):
     number: int
     began_at: float
-    # The end offsets that the reader has not reached yet.
+    # The same moment as a Unix time, which also advances while the machine is suspended.
+    began_at_unix: float
     ends: dict[TopicPartition, int]
+    # The end offsets that the reader has not reached yet.
+    unreached_ends: dict[TopicPartition, int]
     # The number of deletions that were applied before the check began.
     deletion_count: int
     # Whether `ends` stop at an open transaction, which hides records that were written before the check began.
@@ -80,7 +83,7 @@ class Follower:
     def __init__(self, client: Connected, topic: str, formats: Formats) -> None:
         """Initialize without connecting."""
         self.topic = topic
-        self.current: dict[Hashable, Record] = {}
+        self.records = LatestRecords()
         self.failure: Failure | None = Failure(
             errors.InvalidRequestError, f"the mapping of topic {topic!r} is not loaded: await it, or use async with"
         )
@@ -165,7 +168,7 @@ class Follower:
                 return False
             self._is_stopped = True
             self.failure = failure
-            self.current = {}
+            self.records = LatestRecords()
         self._release_waiters(float("inf"))
         return True
 
@@ -232,6 +235,7 @@ class Follower:
         Each lookup is a *check*. Once the reader has reached a check, the mapping is current as of that check's start.
         """
         pending = deque([load])
+        reached = load
         # Staleness is unknown after a partial load, so the next check is due immediately.
         checked_at = -math.inf if load.is_partial else load.began_at
         while True:
@@ -248,13 +252,32 @@ class Follower:
                         pending.pop()
                     pending.append(check)
 
-            while pending and await reader.has_reached(pending[0].ends):
-                self._mark_check_reached(reader, pending.popleft())
+            while pending and await reader.has_reached(pending[0].unreached_ends):
+                await self._check_tombstones(reached, pending[0])
+                reached = pending.popleft()
+                self._mark_check_reached(reader, reached)
 
             delay = _POSITION_INTERVAL if pending else checked_at + CHECK_INTERVAL - monotonic()
             timer = asyncio.get_running_loop().call_later(delay, self._check_requested.set)
             await self._check_requested.wait()
             timer.cancel()
+
+    async def _check_tombstones(self, previous: _Check, check: _Check) -> None:
+        """Raise to reload if compaction may have removed tombstones between two checks before they were read."""
+        max_age = time.time() - previous.began_at_unix
+        # Every check is a little later than its interval, which does not justify a request.
+        if max_age < 2 * CHECK_INTERVAL:
+            return
+
+        ranges = {}
+        for partition, end in check.ends.items():
+            # A partition that the previous check lacks was read from its beginning.
+            if (start := previous.ends.get(partition, end)) < end:
+                ranges[partition.partition] = start, end
+        if ranges and await asyncio.to_thread(may_have_lost_tombstones, self._client, self.topic, ranges, max_age):
+            raise errors.OffsetOutOfRangeError(
+                "it was stale for longer than delete.retention.ms, so it may lack deletions"
+            )
 
     def _is_check_requested(self) -> bool:
         with self._lock:
@@ -263,6 +286,7 @@ class Follower:
     async def _try_check(self, reader: Reader, number: int) -> _Check | None:
         """Assign any new partitions and look up the end offsets. Return `None` after a transient error."""
         began_at = monotonic()
+        began_at_unix = time.time()
         deletion_count = reader.records.deletion_count
         admin = self._client.async_admin()
         partition_count = None
@@ -284,7 +308,7 @@ class Follower:
 
         self._last_error = None
         is_partial = any(end < high_watermarks[partition] for partition, end in ends.items())
-        return _Check(number, began_at, ends, deletion_count, is_partial)
+        return _Check(number, began_at, began_at_unix, ends, dict(ends), deletion_count, is_partial)
 
     async def _count_partitions(self) -> int:
         """Return the number of partitions. Raise if the topic was deleted."""
@@ -300,7 +324,7 @@ class Follower:
         with self._lock:
             if not self._is_stopped:
                 # During a reload, lookups have used the previous reader's records until now.
-                self.current = reader.records.current
+                self.records = reader.records
                 if not check.is_partial:
                     self.fresh_at = check.began_at
                 self._loaded_at = min(self._loaded_at, monotonic())

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import struct
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -70,10 +71,10 @@ class Formats:
         self.decodes_on_arrival = self._key_format in _STRUCTURED or self._value_format == "schema"
         self.value_of: Callable[[Any], Any] = self._decoded_value if self.decodes_on_arrival else self._decode_value
 
-    def check_keys(self, messages: list[Message]) -> None:
-        """Raise `ValueError` if a text or numeric key cannot be decoded. `decode` checks structured keys."""
+    def key_errors(self, messages: list[Message]) -> dict[bytes, ValueError]:
+        """Return the error of each text or numeric key that cannot be decoded. `decode` checks structured keys."""
         if self._key_format == "binary" or self._key_format in _STRUCTURED:
-            return
+            return {}
 
         # Decoding every key would slow down the load.
         keys = [key for key in map(attrgetter("key"), messages) if key is not None]
@@ -82,15 +83,25 @@ class Formats:
         else:
             are_valid = set(map(len, keys)) <= {_NUMBERS[self._key_format].size}
         if are_valid:
-            return
+            return {}
 
+        key_errors: dict[bytes, ValueError] = {}
         for message in messages:
-            if message.key is not None:
+            if message.key is None:
+                continue
+            try:
                 self._decode_key(message)
+            except ValueError as error:
+                key_errors.setdefault(message.key, error)
+        return key_errors
 
     def decode(self, message: Message) -> DecodedRecord:
         """Decode a message on arrival. Raise if its key is invalid, or if the schema registry is unavailable."""
         key = _hashable(self._decode_key(message)) if self._key_format in _STRUCTURED else message.key
+        return self.decode_with_key(message, key)
+
+    def decode_with_key(self, message: Message, key: Hashable) -> DecodedRecord:
+        """Decode a message's value, and store it under `key`."""
         value = None if message.value is None else self._try_decode_value(message)
         return DecodedRecord(key, value, message.partition, message.timestamp)
 
@@ -112,8 +123,11 @@ class Formats:
         """Convert the key of a lookup to the form in which keys are stored."""
         key_format = self._key_format
         if key_format in _STRUCTURED:
-            is_encoded = key_format == "json" and isinstance(key, bytes)
-            return _hashable(json.loads(key) if is_encoded else key)  # type: ignore[arg-type]
+            if key_format == "json" and isinstance(key, bytes):
+                # A key that is not JSON is stored as its bytes.
+                with suppress(ValueError, RecursionError):
+                    key = json.loads(key)
+            return _hashable(key)
 
         if isinstance(key, bytes) or key is None:
             return key

@@ -48,6 +48,10 @@ class LatestRecords:
         # The most recent deletions: each key, and its heads at the time.
         self._deletions: deque[tuple[Hashable, tuple[Record, ...]]] = deque()
         self.deletion_count = 0
+        # The number of records that have a value but no key.
+        self.keyless_count = 0
+        # The error for each key that does not match `key_format`. Such a key is stored as its bytes.
+        self.undecodable_keys: dict[Hashable, str] = {}
 
     def apply(self, records: Iterable[Record]) -> None:
         """Apply records, which must be in offset order within each partition."""
@@ -56,6 +60,7 @@ class LatestRecords:
         for record in records:
             key = record.key
             if key is None:
+                self.keyless_count += record.value is not None
                 continue
             if record.value is None or key in heads:
                 self._merge_into_heads(key, record)
@@ -64,6 +69,17 @@ class LatestRecords:
                     current[key] = record
                 else:
                     self._merge_into_heads(key, record)
+
+    def undecodable_key_errors(self) -> list[str]:
+        """Return the error of each undecodable key that has not been deleted."""
+        return [error for key, error in self.undecodable_keys.copy().items() if key in self.current]
+
+    @property
+    def has_only_unusable_keys(self) -> bool:
+        """Whether there are records, but no key has ever been present and decodable."""
+        if self.deletion_count or len(self.current) > len(self.undecodable_keys):
+            return False
+        return bool(self.keyless_count or self.current)
 
     def _merge_into_heads(self, key: Hashable, record: Record) -> None:
         """Apply a tombstone, or a record whose key is deleted or occurs in several partitions.

@@ -47,7 +47,6 @@ class Reader:
         self._on_progress = on_progress
         # Whether the consumer's positions are ahead of `records`.
         self._is_decoding = False
-        self._has_reported_bad_key = False
 
     def add_partitions(self, starts: Mapping[TopicPartition, int]) -> None:
         """Start reading more partitions at these offsets."""
@@ -60,8 +59,8 @@ class Reader:
         """Apply records as they arrive."""
         while True:
             messages = await self._poll()
-            if not self._has_reported_bad_key:
-                self._check_keys(messages)
+            for key, error in self._formats.key_errors(messages).items():
+                self._note_undecodable_key(messages[0].topic, key, error)
 
             if self._formats.decodes_on_arrival:
                 self._is_decoding = True
@@ -83,13 +82,13 @@ class Reader:
                 raise
             return []
 
-    def _check_keys(self, messages: list[Message]) -> None:
-        try:
-            self._formats.check_keys(messages)
-        except ValueError as error:
-            self._has_reported_bad_key = True
-            warning = "the mapping of topic %r has keys that do not match key_format, so lookups miss them: %s. %s"
-            LOG.warning(warning, messages[0].topic, error, KEY_FORMAT_ADVICE)
+    def _note_undecodable_key(self, topic: str, key: bytes, error: Exception) -> None:
+        if not self.records.undecodable_keys:
+            warning = (
+                "the mapping of topic %r has keys that do not match key_format, so lookups need their bytes: %s. %s"
+            )
+            LOG.warning(warning, topic, error, KEY_FORMAT_ADVICE)
+        self.records.undecodable_keys.setdefault(key, str(error))
 
     async def has_reached(self, ends: dict[TopicPartition, int]) -> bool:
         """Return whether all records before `ends` have been applied. Removes the partitions that have reached them."""
@@ -106,7 +105,7 @@ class Reader:
         has_waited = False
         while unread:
             try:
-                decoded.append(self._formats.decode(unread[0]))
+                decoded.append(self._decode_message(unread[0]))
             except errors.KafkaError as error:
                 if not error.retriable:
                     raise
@@ -115,12 +114,15 @@ class Reader:
                 has_waited = True
                 await asyncio.sleep(RETRY_DELAY)
                 continue
-            except (ValueError, RecursionError) as error:
-                self._report_bad_key(unread[0].topic, error)
             unread.popleft()
         return decoded
 
-    def _report_bad_key(self, topic: str, error: Exception) -> None:
-        if not self._has_reported_bad_key:
-            self._has_reported_bad_key = True
-            LOG.warning("the mapping of topic %r skips records whose key does not match key_format: %s", topic, error)
+    def _decode_message(self, message: Message) -> DecodedRecord:
+        try:
+            return self._formats.decode(message)
+        except errors.KafkaError:
+            raise
+        except (ValueError, RecursionError) as error:
+            if message.key is not None:
+                self._note_undecodable_key(message.topic, message.key, error)
+            return self._formats.decode_with_key(message, message.key)

@@ -9,6 +9,8 @@ from strandline.errors import KafkaError, OffsetOutOfRangeError
 from strandline.scan._progress import Display
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
     from strandline._strandline import DataDirTopic, NativeScan
     from strandline.scan import Scan
 
@@ -36,19 +38,28 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
 
     requires_all_keys = record_options.get("start") is None
     has_end = record_options.get("end") not in (None, "latest")
+    skips_keyless = keys is not None or tolerates_errors(options)
     with Display():
-        selected = select(topic, records, as_of, requires_all_keys=requires_all_keys, has_end=has_end)
+        selected = select(
+            topic, records, as_of, requires_all_keys=requires_all_keys, has_end=has_end, skips_keyless=skips_keyless
+        )
         return shaped(topic, selected, **options)
 
 
 def select(
-    topic: Topic | DataDirTopic, records: NativeScan, as_of: int | None, *, requires_all_keys: bool, has_end: bool
+    topic: Topic | DataDirTopic,
+    records: NativeScan,
+    as_of: int | None,
+    *,
+    requires_all_keys: bool,
+    has_end: bool,
+    skips_keyless: bool,
 ) -> NativeScan:
     """Select the latest record per key for a user's read.
 
     Set `requires_all_keys` unless the user chose a start, and `has_end` if the user chose where `records` ends.
     Otherwise the selection may include later records, which have replaced those that compaction removed during the
-    search.
+    search. A record without a key raises `ValueError`, unless `skips_keyless` is set.
     """
     if requires_all_keys and (expired := expired_starts(topic, records)):
         partition = min(expired)
@@ -59,7 +70,7 @@ def select(
         )
 
     is_open_ended = not has_end
-    selected, may_lack_history = records.last_records(as_of, is_open_ended)
+    selected, may_lack_history = records.last_records(as_of, is_open_ended, requires_keys=not skips_keyless)
     if requires_all_keys and may_lack_history:
         cutoff = "end" if as_of is None else "as_of"
         raise OffsetOutOfRangeError(
@@ -68,6 +79,11 @@ def select(
             "min.compaction.lag.ms"
         )
     return selected
+
+
+def tolerates_errors(options: Mapping[str, Any]) -> bool:
+    """Return whether the user's read options accept records that cannot be represented, such as those without a key."""
+    return options.get("errors") not in (None, "raise")
 
 
 def is_earliest(start: object) -> bool:

@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.clock import monotonic
@@ -303,6 +304,8 @@ class LatestRecords(Input):
         reader = scan._native.batches(views=False)
         for batch in map(pa.record_batch, reader):
             self._pause(0)
+            if batch["key"].null_count and not self.source.skips_keyless:
+                _require_keys(self.source.topic.name, batch)
             self.rows.index.apply(
                 batch["key"],
                 partitions=batch["partition"],
@@ -312,6 +315,14 @@ class LatestRecords(Input):
             )
             self.read_count += batch.num_rows
         return reader.has_gaps
+
+
+def _require_keys(topic: str, records: pa.RecordBatch) -> None:
+    keyless = records.filter(pc.and_not(records["key"].is_null(), records["tombstone"]))
+    if keyless.num_rows:
+        record = f"the record at offset {keyless['offset'][0]} of {topic}-{keyless['partition'][0]}"
+        advice = 'send records with key=, or pass errors="null" to skip those without a key'
+        raise ValueError(f"{record} has no key, so the latest record per key would omit it: {advice}")
 
 
 def _added_records(records: NativeScan, commit: Commit) -> NativeScan:

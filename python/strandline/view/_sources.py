@@ -56,6 +56,8 @@ class Source(ABC):
         self.partitions: list[int] | None = None
         # Whether no record has a value yet, in which case the columns are unknown.
         self.lacks_values = False
+        # Whether a keyed input skips records without a key, instead of raising.
+        self.skips_keyless = True
         self._has_warned_of_configs = False
 
     @abstractmethod
@@ -129,6 +131,7 @@ class TopicSource(Source):
         self._references = references
         options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
         self._options = options
+        self.skips_keyless = latest.tolerates_errors(options)
         if isinstance(options.get("schema"), dict):
             # A dict's field names would be checked against every micro-batch, which may lack optional fields.
             self._options["schema"] = for_scan(options["schema"])

@@ -10,6 +10,7 @@ import sys
 import threading
 from collections.abc import Callable, Coroutine, Mapping
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import Any
 
 import pyarrow as pa
@@ -18,6 +19,7 @@ import pytest
 import strandline as sl
 from strandline.mapping import _follower as follower
 from strandline.mapping._latest import LatestRecords
+from support.compaction import EAGER, compact_away
 from support.waiting import until
 
 NewTopic = Callable[..., sl.Topic]
@@ -355,11 +357,51 @@ def test_json_keys_are_compared_by_value(
 ) -> None:
     write(cluster, topic, {'{"id": 1, "tags": ["a"]}': "1", '{"tags":["a"],"id":1}': "2", "7": "null", "{": "3"})
     with topic.mapping(key_format="json", value_format="json") as mapping:
+        assert mapping[b"{"] == 3
+        with pytest.raises(ValueError, match="the key at offset 3"):
+            list(mapping)
+
+        write(cluster, topic, {"{": None})
+        mapping.catch_up()
         assert len(mapping) == 2
         assert mapping[{"id": 1, "tags": ["a"]}] == mapping[b'{"id":1,"tags":["a"]}'] == 2
         assert mapping[7] is None
         assert [mapping[key] for key in mapping] == [2, None]
-    assert "skips records whose key does not match key_format: the key at offset 3" in caplog.text
+    assert "do not match key_format, so lookups need their bytes: the key at offset 3" in caplog.text
+
+
+def test_records_without_a_key_are_never_omitted_silently(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with topic.mapping() as mapping:
+        write(cluster, topic, {None: "keyless"})
+        for read in (mapping.catch_up, topic.mapping, lambda: mapping.get("a"), lambda: "a" in mapping):
+            with pytest.raises(ValueError, match="has records without a key"):
+                read()
+
+        write(cluster, topic, {"a": "keyed"})
+        mapping.catch_up()
+        assert (mapping["a"], mapping.get("b")) == (b"keyed", None)
+        for read in (mapping.copy, lambda: list(mapping)):
+            with pytest.raises(ValueError, match="has records without a key"):
+                read()
+
+
+def test_mapping_reloads_if_compaction_removed_an_unread_tombstone(monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = SimpleNamespace(time=lambda: 0.0)
+    monkeypatch.setattr(follower, "time", clock)
+
+    with sl.Cluster(clock="manual") as cluster:
+        topic = cluster.create_topic("features", config=EAGER)
+        write(cluster, topic, {"deleted": "1"})
+        with topic.mapping() as mapping:
+            fault = cluster.brokers[0].fail_requests("Fetch", "NOT_LEADER_OR_FOLLOWER")
+            # This record completes the fetch that is already waiting.
+            write(cluster, topic, {"other": "1"})
+            compact_away(cluster, topic, "deleted")
+            clock.time = lambda: 60.0
+            fault.end()
+
+            mapping.catch_up()
+            assert "deleted" not in mapping
 
 
 @pytest.mark.parametrize("value_format", ["json", "text", "int32"])

@@ -52,7 +52,9 @@ def test_latest_matches_dict_model(
                     raise LookupError
     newest = {key: value for (key, _), (_, _, value) in sorted(last.items(), key=lambda item: item[1][:2])}
     expected = sorted((key, value) for key, value in newest.items() if value is not None)
-    scan = topic.latest(None if as_of is None else DAY + as_of, value_format="text", columns=["key", "value"])
+    # The model skips records without a key.
+    options = {"value_format": "text", "columns": ["key", "value"], "errors": "null"}
+    scan = topic.latest(None if as_of is None else DAY + as_of, **options)
     assert (sorted(rows(scan)), scan.count()) == (expected, len(expected))
     assert [row for part in scan.splits(3) for row in rows(part)] == rows(scan)
 
@@ -134,3 +136,21 @@ def test_latest_does_not_raise_with_infinite_retention(cluster: sl.Cluster, new_
         producer.send_table(topic, [{"id": "a", "n": 1}, {"id": "a", "n": 2}], key="id")
     cluster.admin().delete_records({(topic.name, 0): 1})
     assert topic.latest().count() == 1
+
+
+def test_a_record_without_a_key_raises_unless_errors_are_tolerated() -> None:
+    with sl.Cluster() as cluster:
+        with cluster.producer() as producer:
+            producer.send("stock", {"left": 5}, key="tea")
+            producer.send("stock", {"left": 4})
+        topic = cluster.topic("stock")
+        query = 'SELECT count(*) AS n FROM latest.stock WHERE "left" > 0'
+
+        for read in (topic.latest, lambda: cluster.sql(query), lambda: cluster.view("v", query).run(until="latest")):
+            with pytest.raises((ValueError, sl.JobError), match="offset 1 of stock-0 has no key"):
+                read()
+
+        assert topic.latest(errors="null").count() == topic.latest(keys=["tea"]).count() == 1
+        assert cluster.sql(query, errors="null").fetchall() == [(1,)]
+        cluster.view("v", query, errors="null").run(until="latest")
+        assert cluster.sql("FROM views.v").fetchall() == [(1,)]
