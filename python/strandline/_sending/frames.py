@@ -21,7 +21,7 @@ from strandline._base.optional import imported, needs
 from strandline._sending.arrays import as_vectors
 from strandline._sending.declared import suggestion
 from strandline._sending.duck import wrong_exports
-from strandline._sending.keys import check_key, check_key_cells, warn_of_whole_floats, warn_of_widened_keys
+from strandline._sending.keys import check_key, check_key_cells, check_widened_keys, warn_of_whole_floats
 from strandline._sending.names import check_names, warn_of_range_index, with_text_names
 from strandline._sending.objects import (
     NUMBERS,
@@ -88,7 +88,7 @@ class _Columns:
         """Convert a column of Python objects."""
         column = self._convert_cells(cells, name, of_pandas)
         if name in self.keys:
-            warn_of_widened_keys(cells, column, name)
+            check_widened_keys(cells, column, name)
         return column
 
     def _convert_cells(self, cells: list[Any], name: str, of_pandas: bool) -> pyarrow.Array:

@@ -6,7 +6,7 @@ import math
 import warnings
 from typing import TYPE_CHECKING, Any
 
-from strandline._sending.objects import has_inner_nanos, single
+from strandline._sending.objects import groups_of, has_inner_nanos, single
 from strandline._strandline import _json_texts
 
 if TYPE_CHECKING:
@@ -14,11 +14,12 @@ if TYPE_CHECKING:
     import pyarrow
 
 
-def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> None:
-    """Warn if the column's type changes a key. The changed bytes are still sent, to keep partitioning stable."""
+def check_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> None:
+    """Raise if the column's type changes a key, which would then not match the same key in another table."""
     import pyarrow as pa
 
-    if not (pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
+    has_widened_integers = pa.types.is_floating(column.type) and int in groups_of(cells)
+    if not (has_widened_integers or pa.types.is_decimal(column.type) or pa.types.is_nested(column.type)):
         return
 
     converted = column.to_pylist()
@@ -26,18 +27,17 @@ def warn_of_widened_keys(cells: list[Any], column: pyarrow.Array, name: str) -> 
     sent_texts = _json_texts(converted, "value", allow_nan=False)
     for cell, given, sent in zip(cells, given_texts, sent_texts, strict=True):
         if given != sent and has_inner_nanos(cell):
-            problem = f"key: {given} in field {name!r} is sent without its nanoseconds"
-            warnings.warn(f"{problem}: round the time, or convert it to text", stacklevel=5)
-            return
+            problem = f"key: {given} in field {name!r} would be sent without its nanoseconds"
+            raise ValueError(f"{problem}: round the time, or convert it to text")
         if given == sent:
             continue
         # Convert the key by itself, to tell whether the other rows caused the change.
         converted_alone = single([cell], nan_is_null=True).to_pylist()
         if [sent] != _json_texts(converted_alone, "value", allow_nan=False):
-            problem = f"key: {given} in field {name!r} is sent as {sent}, because other rows need that type"
-            advice = "so its partition depends on the other rows: use the same precision and fields for all keys"
-            warnings.warn(f"{problem}, {advice}", stacklevel=5)
-            return
+            problem = f"key: {given} in field {name!r} would be sent as {sent}, because other rows need that type"
+            raise ValueError(
+                f"{problem}: use the same type, precision and fields for all keys, or convert them to text"
+            )
 
 
 def check_key_cells(cells: list[object], name: str) -> None:

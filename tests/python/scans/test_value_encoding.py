@@ -123,14 +123,19 @@ def test_key_encoding_is_stable_for_send_and_send_table(
 
 
 @pytest.mark.parametrize("cells", [(Decimal("1.5"), Decimal("2.25")), ([1], [0.5]), ({"a": 1}, {"b": 1})], ids=str)
-def test_key_encoding_that_depends_on_other_rows_warns(
+def test_key_encoding_that_depends_on_other_rows_raises(
     topic: sl.Topic, producer: sl.Producer, cells: tuple[object, ...]
 ) -> None:
     frame = pd.DataFrame({"k": cells, "v": 1})
     producer.send_table(topic, frame.iloc[[0, 0]], key=["k"])
-    with pytest.warns(UserWarning, match="its partition depends on the other rows"):
+    with pytest.raises(ValueError, match="because other rows need that type"):
         producer.send_table(topic, frame, key=["k"])
-    assert values(topic, "key")[0] != values(topic, "key")[2]
+    assert len(values(topic, "key")) == 2
+
+
+def test_integer_keys_are_not_widened_to_floats(topic: sl.Topic, producer: sl.Producer) -> None:
+    with pytest.raises(ValueError, match=r"3 in field 'k' would be sent as 3\.0"):
+        producer.send_table(topic, pd.DataFrame({"k": [3, 0.5], "v": 1}, dtype=object), key="k")
 
 
 def test_numpy_datetimes_in_mixed_units_are_valid_text_keys(topic: sl.Topic, producer: sl.Producer) -> None:

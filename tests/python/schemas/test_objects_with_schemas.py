@@ -228,7 +228,6 @@ def test_missing_value_markers_among_objects_are_written_as_null(topic: Subject,
         ([np.float32(9.99), 0.5], False, "json", "9.989999771118164"),
         ([np.float32(9.99), 0.5], True, "avro", "9.989999771118164"),
         ([3, 0.5], True, "avro", "3"),
-        ([3, 0.5], False, "avro", "3.0"),
         ([1e-7, pd.NA], False, "json", "1e-07"),
         ([NOON, math.nan], False, "json", '"2025-01-01T12:00:00.500000"'),
         ([NOON, pd.NaT], False, "json", '"2025-01-01T12:00:00.500"'),
@@ -247,8 +246,8 @@ def test_mixed_type_keys_serialize_the_same_as_in_previous_release(
 
 
 @pytest.mark.parametrize("key", [{"at": pd.Timestamp(1)}, [NOON, pd.Timestamp(1)], {"all": [pd.Timedelta(1)]}], ids=str)
-def test_a_nested_key_that_loses_nanoseconds_warns(topic: Subject, key: object) -> None:
-    with pytest.warns(UserWarning, match="without its nanoseconds"):
+def test_a_nested_key_that_loses_nanoseconds_raises(topic: Subject, key: object) -> None:
+    with pytest.raises(ValueError, match="without its nanoseconds"):
         topic.producer.send_table(topic.topic, [{"k": key, "n": 0}], key=["k"], keep=False, value_format="avro")
 
 
