@@ -11,8 +11,9 @@ import re
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from strandline._base.arrow import as_table
+from strandline._base.arrow import FALSE, TRUE, as_table
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.topic_configs import COMPACTED, STATE_CONFIGS, TopicConfigs
 from strandline._schemas import to_arrow
@@ -23,6 +24,8 @@ from strandline.pipeline._writer import StateChanges
 from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from strandline.pipeline._keyed import KeyedRows
     from strandline.pipeline._memory import StateStore
     from strandline.pipeline._specs import State
@@ -75,12 +78,19 @@ class Changelog:
         first, end = offsets._ranges[0]
         # Without a checkpoint, any existing records are obsolete, so the valid rows start at the end of the log.
         self.first_offset: int = end if saved is None else self.lineage.rewound(saved["id"], 0, saved["first"])
+        # The writer updates "end", the offset after the last committed change, in the result of `state()`.
+        self._saved: dict[str, Any] = {"end": self.first_offset if saved is None else saved.get("end")}
         if saved is None:
             return
 
         self._check_retained_rows(saved, first)
         rows.clock = saved["clock"]
-        self._restore_rows(end)
+        is_rolled_back = bool(writer.spec.states) and self.lineage.has_failed_over(saved["id"])
+        valid_end = min(end, saved["end"]) if is_rolled_back and saved.get("end") is not None else end
+        for changes in self._read_changes(self.first_offset, valid_end):
+            rows.restore(changes)
+        if valid_end < end:
+            self._undo_changes(valid_end, end)
 
     def _check_retained_rows(self, saved: dict[str, Any], log_start: int) -> None:
         """Raise unless the topic still contains the rows that the checkpoint describes."""
@@ -94,25 +104,48 @@ class Changelog:
         if saved["key"] != self.key_description:
             raise spec.needs_reset(f"the key in topic {topic} changed from {saved['key']} to {self.key_description}")
 
-    def _restore_rows(self, end: int) -> None:
+    def _read_changes(self, start: int, end: int) -> Iterator[pa.Table]:
         rows = self.rows
         columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
-            self.first_offset, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
+            start, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
         )
         for batch in scan.to_batches():
             self.writer.pause(0)
-            rows.restore(as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_()))))
+            yield as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_())))
+
+    def _undo_changes(self, start: int, end: int) -> None:
+        """Make the next commit revert the changes that a mirror has copied beyond the checkpoint."""
+        deletes_keys = False
+        for changes in self._read_changes(start, end):
+            restored = self.rows.get(changes[KEY])
+            deletes_keys |= restored.num_rows < pc.count_distinct(changes[KEY]).as_py()
+            # The last row of a key wins, so only the keys without a restored row are deleted.
+            deletions = changes.drop_columns(TOMBSTONE).append_column(TOMBSTONE, pa.repeat(TRUE, changes.num_rows))
+            upserts = restored.append_column(TOMBSTONE, pa.repeat(FALSE, restored.num_rows))
+            self.rows.put(pa.concat_tables([deletions, upserts]))
+
+        # A key without an earlier record is new, unless compaction has removed that record.
+        if deletes_keys and self._has_gaps(start):
+            problem = f"compaction may have removed rows of topic {self.topic.name} that it needs after a failover"
+            raise self.writer.spec.needs_reset(problem)
+
+    def _has_gaps(self, end: int) -> bool:
+        reader = self.topic.scan(columns=["offset"])._native.within([(0, self.first_offset, end)]).batches(views=False)
+        for _ in reader:
+            self.writer.pause(0)
+        return reader.has_gaps
 
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
-        return {
+        self._saved |= {
             "id": self.lineage.saved_id,
             "first": self.first_offset,
             "key": self.key_description,
             "clock": self.rows.clock,
         }
+        return self._saved
 
     def changes(self) -> list[StateChanges]:
         """Drain the changes since the last commit."""

@@ -9,19 +9,23 @@ import warnings
 from collections import Counter
 from contextlib import suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.arrow import FALSE
 from strandline._sending.frames import written
 from strandline.pipeline._fields import concat
+from strandline.pipeline._keyed import identities
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._partition_buffer import NEVER, TIME, between
 from strandline.pipeline._rounding import floats_differ, has_rows, may_have_floats
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._windows import Call, ordering_times
 from strandline.scan._arrays import has
+from strandline.scan._last_rows import last_of_each_key
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -43,6 +47,10 @@ _PREVIOUS_ADVICE = (
     "omit the earlier rows from the result (QUALIFY NOT is_previous in SQL), use at most previous= earlier rows per "
     'by= key, break ties in the event time with "offset", and aggregate only by window_start, with a window'
 )
+_NONDETERMINISM = (
+    "The results also differ between two calls with the same rows, so the likely cause is nondeterminism, such as the "
+    "current time, random numbers or a variable outside the query"
+)
 _UNSORTABLE = (
     pa.types.is_nested,
     pa.types.is_float16,
@@ -50,6 +58,13 @@ _UNSORTABLE = (
     pa.types.is_interval,
     lambda kind: isinstance(kind, pa.BaseExtensionType),
 )
+
+
+class _Split(NamedTuple):
+    """A call, and smaller calls that must return the same results."""
+
+    whole: Call
+    parts: list[Call]
 
 
 def slices(query: Query, call: Call, count: int) -> list[Call]:
@@ -99,23 +114,84 @@ def _distinct_ordering_times(spec: Spec, call: Call, tables: list[pa.Table]) -> 
     return pa.concat_arrays(times).unique().sort()
 
 
-def batching_error(spec: Spec, results: Tables, slice_count: int, slice_results: Iterable[Tables]) -> str | None:
-    """Return an error message if running a call in `slice_count` slices changes its results."""
+def batching_error(
+    spec: Spec, results: Tables, slice_count: int, slice_results: Iterable[Tables], rerun: Callable[[], Tables]
+) -> str | None:
+    """Return an error message if running a call in `slice_count` slices changes its results.
+
+    `rerun` repeats the unsliced call, which shows whether a difference has another cause than the batching.
+    """
     # A query that reads its own output as a table sees different rows in each call.
     if slice_count < 2 or any(table.topic in results for table in spec.tables.values()):
         return None
 
     sliced = list(slice_results)
-    for topic in {*results, *itertools.chain(*sliced)}:
-        # A stateful query may emit one row per key and call to a keyed output, so the row counts can differ.
-        if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
-            continue
+    if _first_difference(spec, results, sliced, slice_count) is None:
+        return None
 
+    repeated = rerun()
+    clock_columns = {topic: _clock_columns(table, repeated.get(topic)) for topic, table in results.items()}
+    results, repeated, *sliced = (_without_columns(tables, clock_columns) for tables in (results, repeated, *sliced))
+    if (problem := _first_difference(spec, results, sliced, slice_count)) is None:
+        return None
+
+    message = f"the query of pipeline {spec.name!r} returns {problem}"
+    if _first_difference(spec, results, [repeated], 1) is None:
+        return message
+    return f"{message}. {_NONDETERMINISM}"
+
+
+def _clock_columns(result: pa.Table, repeated: pa.Table | None) -> list[str]:
+    """Return the time columns whose values differ between two identical calls, as those of `now()` do."""
+    if repeated is None or repeated.num_rows != result.num_rows:
+        return []
+
+    names = []
+    for field in _sortable_fields(result):
+        is_time = pa.types.is_temporal(field.type) and field.name in repeated.column_names
+        if is_time and not result[field.name].sort().equals(repeated[field.name].sort()):
+            names.append(field.name)
+    return names
+
+
+def _without_columns(results: Tables, names: dict[str, list[str]]) -> Tables:
+    """Drop the columns that `names` lists for each topic."""
+    return {
+        topic: table.select([name for name in table.column_names if name not in names.get(topic, ())])
+        for topic, table in results.items()
+    }
+
+
+def _first_difference(spec: Spec, results: Tables, sliced: list[Tables], slice_count: int) -> str | None:
+    for topic in {*results, *itertools.chain(*sliced)}:
         whole = [results[topic]] if topic in results else []
         parts = [result[topic] for result in sliced if topic in result]
+        # A stateful query may emit one row per key and call to a keyed output, so only the last rows must agree.
+        if spec.states and (spec.keys_of(topic) or topic == spec.output in spec.states):
+            whole = _current_rows(spec, topic, whole)
+            parts = _current_rows(spec, topic, parts)
+
         if (problem := _difference(spec, topic, whole, parts, slice_count)) is not None:
-            return f"the query of pipeline {spec.name!r} returns {problem}"
+            return problem
     return None
+
+
+def _current_rows(spec: Spec, topic: str, results: list[pa.Table]) -> list[pa.Table]:
+    """Return the last row of each key in a keyed output, unless that row deletes the key."""
+    tables = [table for table in results if table.num_rows]
+    if not tables:
+        return []
+
+    rows = concat(tables)
+    keys = spec.keys_of(topic) or spec.states[topic].key
+    # A key column is missing if it depends on the clock, and every row then has its own key.
+    if {*keys} <= {*rows.column_names}:
+        rows = last_of_each_key(rows, identities(rows[key] for key in keys))
+
+    tombstone_column = spec.tombstones_of(topic)
+    if tombstone_column in rows.column_names:
+        rows = rows.filter(pc.invert(rows[tombstone_column].fill_null(FALSE))).drop_columns(tombstone_column)
+    return [rows]
 
 
 def _difference(spec: Spec, topic: str, whole: list[pa.Table], parts: list[pa.Table], slice_count: int) -> str | None:
@@ -249,9 +325,7 @@ class BatchingCheck:
         self._earlier: Call | None = None
         self._has_checked_empty_call = False
 
-        # A stateful function may rely on seeing each row once, so it is rerun only if it joins several inputs.
-        is_plain_state = bool(query.spec.states) and query.spec.sql is None and len(query.spec.rows) == 1
-        self._may_rerun_query = is_enabled and not query.has_side_effects and not is_plain_state
+        self._may_rerun_query = is_enabled and not query.has_side_effects
 
     def state(self) -> list[Any]:
         """Return the data to save in the checkpoint."""
@@ -293,21 +367,16 @@ class BatchingCheck:
         if checked_call.count < self._next_checked_count:
             return
 
-        sample = _sampled(spec, checked_call)
-        # A stateful query depends on the row order across inputs, so its slices must preserve that order.
-        sliced_calls = _halves(spec, sample) if spec.states and spec.grid is None else slices(self.query, sample, 2)
-        if len(sliced_calls) < 2:
-            return
-
-        def compare() -> str | None:
+        def compare(whole: Call, parts: list[Call]) -> str | None:
             if spec.states:
-                unsliced = replayed(spec, [sample], empty_inputs, run)
-                return batching_error(spec, unsliced, 2, [replayed(spec, sliced_calls, empty_inputs, run)])
-            unsliced = results if sample is call else run(sample, {})
-            return batching_error(spec, unsliced, 2, (run(piece, {}) for piece in sliced_calls))
+                replay = partial(replayed, spec, empty=empty_inputs, run=run)
+                return batching_error(spec, replay([whole]), 2, [replay(parts)], partial(replay, [whole]))
+            unsliced = results if whole is call else run(whole, {})
+            return batching_error(spec, unsliced, 2, (run(part, {}) for part in parts), partial(run, whole, {}))
 
-        self._passed_row_count = checked_call.count
-        self._verify(compare)
+        for whole, parts in _splits(self.query, _sampled(spec, checked_call)):
+            self._passed_row_count = checked_call.count
+            self._verify(partial(compare, whole, parts))
 
     def _check_without_new_rows(self, call: Call, run: Callable[[Call, Tables], Tables]) -> None:
         """Raise if the query returns rows without any new input, as an ungrouped aggregate does.
@@ -396,7 +465,24 @@ class BatchingCheck:
             raise PipelineError(f"{problem}. {_SKIP_ADVICE}")
 
 
-def _halves(spec: Spec, call: Call) -> list[Call]:
+def _splits(query: Query, call: Call) -> list[_Split]:
+    """Return the comparisons that check a call, or an empty list if it cannot be split."""
+    spec = query.spec
+    names = [name for name, tables in call.rows.items() if any(map(len, tables))]
+    if not spec.states or spec.grid is not None or len(names) < 2:
+        splits = [_Split(call, slices(query, call, 2))]
+    elif halves := _halves_by_rank(spec, call):
+        # A stateful query depends on the row order across inputs, so its slices must preserve that order.
+        splits = [_Split(call, halves)]
+    else:
+        # Rows of the same rank are ordered only within their input, so check each input alone.
+        no_rows: dict[str, list[pa.Table]] = {name: [] for name in call.rows}
+        single_inputs = [replace(call, rows=no_rows | {name: call.rows[name]}) for name in names]
+        splits = [_Split(whole, slices(query, whole, 2)) for whole in single_inputs]
+    return [split for split in splits if len(split.parts) > 1]
+
+
+def _halves_by_rank(spec: Spec, call: Call) -> list[Call]:
     """Split an unwindowed call at its median distinct rank. Return an empty list if all rows share one rank."""
     tables = [table for parts in call.rows.values() for table in parts]
     ranks = _distinct_ordering_times(spec, call, tables)

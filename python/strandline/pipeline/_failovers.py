@@ -2,26 +2,98 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from strandline._jobs.origins import lineage_of_topic
+from strandline._jobs.registry import STATUS_KEY
 from strandline._jobs.topics import exists
+from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from strandline._base.clients import Connected
+    from strandline._jobs.origins import Lineage
     from strandline._jobs.reporter import Reporter
+    from strandline.pipeline._specs import Spec
     from strandline.pipeline._writer import PipelineState
 
-# The input, checkpoint and `sl.state` topics may each have been replicated up to a different micro-batch.
-_WRONG_STATE = (
-    ". Its sl.state rows, such as totals, and any results derived from them may be wrong until you call reset()"
-)
+_WRONG_PREVIOUS_ROWS = ". The next results of each key may also use the wrong previous rows, unless you call reset()"
+# The number of offsets per read in the search for an earlier checkpoint.
+_SEARCH_OFFSETS = 256
 
 
-def rewind(client: Connected, reporter: Reporter[Any], state: PipelineState, *, has_state_rows: bool) -> None:
+def consistent_checkpoint(client: Connected, spec: Spec, state: PipelineState) -> PipelineState:
+    """Return the newest checkpoint whose input records and state changes have all survived a failover.
+
+    A mirror may copy the inputs, the checkpoints and the changelogs up to different micro-batches. Rewinding only the
+    offsets would leave an `sl.state` with records that it lacks or counts twice. Without a failover, `state` is
+    returned.
+    """
+    if not spec.states or "windows" not in state:
+        return state
+
+    inputs = [state["inputs"][name] for name in state["windows"]["lanes"]]
+    lineages = {
+        saved["topic"]: lineage_of_topic(client, saved["topic"]) for saved in inputs if exists(client, saved["topic"])
+    }
+    # A missing or recreated topic is reported later.
+    if not all(saved["topic"] in lineages and lineages[saved["topic"]].continues(saved["id"]) for saved in inputs):
+        return state
+    if not any(lineages[saved["topic"]].has_failed_over(saved["id"]) for saved in inputs):
+        return state
+
+    for checkpoint in _checkpoints_since_reset(client, spec):
+        if _has_its_inputs(checkpoint, lineages) and _has_its_changes(client, checkpoint):
+            return checkpoint
+    raise spec.needs_reset("none of its checkpoints matches its inputs and its sl.state rows after a failover")
+
+
+def _checkpoints_since_reset(client: Connected, spec: Spec) -> Iterator[PipelineState]:
+    """Yield the checkpoints that compaction has left, newest first."""
+    topic = client.topic(spec.state_topic)
+    first, end = topic.scan(columns=["offset"]).ranges[0]
+    for stop in range(end, first, -_SEARCH_OFFSETS):
+        start = max(first, stop - _SEARCH_OFFSETS)
+        records = topic._job_scan(start, UncheckedEnds({0: stop}), partitions=[0], columns=["key", "value"])
+        for record in reversed(records.to_pyarrow().to_pylist()):
+            if (record["key"] or b"").startswith(STATUS_KEY):
+                continue
+            checkpoint: PipelineState = json.loads(record["value"])
+            if "windows" not in checkpoint:
+                return
+            yield checkpoint
+
+
+def _has_its_inputs(checkpoint: PipelineState, lineages: dict[str, Lineage]) -> bool:
+    for name, saved_partitions in checkpoint["windows"]["lanes"].items():
+        saved = checkpoint["inputs"][name]
+        if (lineage := lineages.get(saved["topic"])) is None:
+            return False
+        for partition, saved_partition in saved_partitions.items():
+            if lineage.rewound(saved["id"], int(partition), saved_partition["next"]) < saved_partition["next"]:
+                return False
+    return True
+
+
+def _has_its_changes(client: Connected, checkpoint: PipelineState) -> bool:
+    """Return whether each changelog contains the checkpoint's last change, in a committed transaction."""
+    for topic, saved in checkpoint["changelogs"].items():
+        end = saved.get("end")
+        if end is None or not exists(client, topic):
+            return False
+        if end == saved["first"]:
+            continue
+
+        log = client.topic(topic).scan(columns=["offset"])._native
+        if not log.within([(0, end - 1, end)]).count():
+            return False
+    return True
+
+
+def rewind(client: Connected, reporter: Reporter[Any], spec: Spec, state: PipelineState) -> None:
     """Rewind the saved partitions of each input that has failed over since the checkpoint, and log a warning."""
     # A new or reset checkpoint has no positions. Otherwise, "lanes" holds each input's saved partitions.
     if "windows" not in state:
@@ -36,7 +108,8 @@ def rewind(client: Connected, reporter: Reporter[Any], state: PipelineState, *, 
         if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
             continue
 
-        reporter.warn_of_failover(saved["topic"], _WRONG_STATE if has_state_rows else "")
+        has_unchecked_rows = bool(spec.previous_inputs) and not spec.states
+        reporter.warn_of_failover(saved["topic"], _WRONG_PREVIOUS_ROWS if has_unchecked_rows else "")
         for partition, saved_partition in saved_partitions.items():
             _rewind_partition(saved_partition, partial(lineage.rewound, saved["id"], int(partition)))
 

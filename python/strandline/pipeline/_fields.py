@@ -74,7 +74,7 @@ def _within(columns: dict[str, Any], path: str) -> Any:
 def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
     """Yield the branch paths of each Avro union whose struct also holds fields from when it was a plain record."""
     fields = [kind.field(index) for index in range(kind.num_fields)]
-    branches = [prefix + field.name for field in fields if _is_branch(field)]
+    branches = [prefix + field.name for field in fields if is_branch(field)]
     if len(branches) < len(fields):
         yield from branches
 
@@ -219,10 +219,11 @@ def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:
         kind = pa.struct([*map(as_inferred, kind, inferred.type, strict=False)])
     elif pa.types.is_list(kind):
         kind = pa.list_(as_inferred(kind.value_field, inferred.type.value_field))
-    return (inferred.with_name(shown.name) if _is_branch(inferred) else shown).with_type(kind)
+    return (inferred.with_name(shown.name) if is_branch(inferred) else shown).with_type(kind)
 
 
-def _is_branch(field: pa.Field) -> bool:
+def is_branch(field: pa.Field) -> bool:
+    """Return whether a field is a branch of an Avro union."""
     return b"avro.branch" in (field.metadata or ())
 
 

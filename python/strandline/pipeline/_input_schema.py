@@ -22,7 +22,6 @@ from strandline.pipeline._fields import (
     leaf_types,
     leaves,
     mixed_type_fields,
-    moved_branches,
     paths,
     retyped,
 )
@@ -418,9 +417,6 @@ class InputSchema:
         if fields and pa.schema(fields) != self.fields:
             self.fields = pa.schema(fields)
             self.revision += 1
-            if moved := ", ".join(moved_branches(pa.struct(fields))):
-                problem = f"a record of {self.input.topic} has become a union, so its fields are null in new rows"
-                LOG.warning("pipeline %r: %s: read its values from %s", self.spec.name, problem, moved)
         return table
 
     def field_columns(self) -> pa.Schema:

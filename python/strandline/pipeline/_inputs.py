@@ -16,7 +16,8 @@ from strandline.pipeline._columns import prepare_input
 from strandline.pipeline._fields import concat, conformed
 from strandline.pipeline._input_schema import InputSchema, table_of
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
-from strandline.pipeline._specs import PipelineError, Rows, Table
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table
+from strandline.pipeline._unions import with_original_fields
 from strandline.scan import _reading as reading
 from strandline.scan._limited_read import LimitedRead
 
@@ -50,6 +51,8 @@ class _ReadRequest:
     ranges: Ranges
     max_bytes: int | None = None
     max_partition_bytes: int | None = None
+    # Whether compaction has removed records from the offsets that were read.
+    has_gaps: bool = False
 
     def read_batches(self, scan: NativeScan) -> list[pa.RecordBatch] | None:
         """Read a scan of `ranges` up to the limits, and shorten `ranges` to the offsets that were read.
@@ -58,6 +61,7 @@ class _ReadRequest:
         """
         read = LimitedRead(scan, self.max_bytes, self.max_partition_bytes, stops_if_outgrown=True)
         batches = list(read)
+        self.has_gaps |= read.reader.has_gaps
 
         if self.max_bytes is not None:
             next_offsets = read.next_offsets({partition: end for partition, (_, end) in self.ranges.items()})
@@ -106,6 +110,8 @@ class Reader:
         self._empty_revision = 0
         # The maximum length of the next range, for each partition in which a read has ended early.
         self._max_range_lengths: dict[int, int] = {}
+        # Whether compaction had removed records from the ranges of the last `read_within`.
+        self.had_gaps = False
 
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
@@ -155,6 +161,7 @@ class Reader:
         }
         request = _ReadRequest(bounded_ranges, max_bytes, max_partition_bytes)
         rows = self._read(request)
+        self.had_gaps = request.has_gaps
 
         for partition, (start, end) in request.ranges.items():
             if start < end < ranges[partition][1]:
@@ -185,7 +192,7 @@ class Reader:
 
         table = self.schema.without_errors(table)
         if self.schema.options["value_format"] != "json" and self.schema.has_fields:
-            table = self.schema.with_known_fields(table)
+            table = with_original_fields(self.schema.with_known_fields(table), (*RECORD_COLUMNS, TOMBSTONE))
         if isinstance(self.input, Table):
             internal[KEY] = table["key"]
 

@@ -61,10 +61,8 @@ class MicroBatchLoop:
         spec = self.spec = context.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
         self.outputs = OutputTopics(context, writer, saved, recheck_interval=PERIODIC_INTERVAL)
-        saved = saved or {}
-        failovers.rewind(
-            context.client, context.reporter, saved, has_state_rows=bool(spec.states or spec.previous_inputs)
-        )
+        saved = failovers.consistent_checkpoint(context.client, spec, saved or {})
+        failovers.rewind(context.client, context.reporter, spec, saved)
         state = resumable_state(spec, context.client, {**saved})
 
         inputs = state.get("inputs", {})

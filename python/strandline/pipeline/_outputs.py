@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 import warnings
 from typing import TYPE_CHECKING, Any
 
@@ -11,14 +10,13 @@ import pyarrow.compute as pc
 
 from strandline._base.times import is_text, is_time, looks_like_seconds, millis_of
 from strandline._sending.frames import OBJECT_METADATA
-from strandline.pipeline._fields import at_path, paths
+from strandline.pipeline._fields import at_path
 from strandline.pipeline._specs import PipelineError
 from strandline.scan._arrays import has, parts_of
 
 if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
 
-LOG = logging.getLogger("strandline")
 # Field metadata that `src/formats/codecs/given.rs` reads.
 _RESULT = {"strandline.result": "output_schema"}
 _PLACEHOLDER = {"strandline.placeholder": ""}
@@ -77,22 +75,6 @@ def warn_of_float_keys(table: pa.Table, keys: list[str]) -> None:
                 "differently from integers"
             )
             warnings.warn(f"{problem}: cast it in the query for integer keys", stacklevel=1)
-
-
-def note_key(forms: dict[str, str], topic: str, table: pa.Table, key: str | list[str] | None) -> None:
-    """Record a description of a topic's key type in `forms`, and log a warning if the type has changed."""
-    if isinstance(key, list):
-        form = "the fields " + ", ".join(paths(map(table.field, key)))
-    elif key is not None and table[key].null_count < table.num_rows:
-        kind = table[key].type.value_type if pa.types.is_dictionary(table[key].type) else table[key].type
-        form = f"the type {kind}" if pa.types.is_primitive(kind) else "text or bytes"
-    else:
-        return
-
-    if (known := forms.get(topic, form)) != form:
-        advice = "so equal keys may be serialized and partitioned differently: cast the key in the query"
-        LOG.warning("the key type of topic %s changed from %s to %s, %s", topic, known, form, advice)
-    forms[topic] = form
 
 
 def _as_inferred(field: pa.Field) -> pa.Field:

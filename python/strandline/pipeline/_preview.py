@@ -225,7 +225,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     sliced_calls = slices(query, full_call, CHECK_SLICES) if check else []
     # A stateful query must run all slices in sequence, on the same state.
     sliced = starmap(run, [sliced_calls]) if spec.states else map(run, sliced_calls)
-    if (problem := batching_error(spec, results, len(sliced_calls), sliced)) is not None:
+    if (problem := batching_error(spec, results, len(sliced_calls), sliced, lambda: run(full_call))) is not None:
         raise PipelineError(f"{problem}. check=False skips this")
 
     for topic, table in results.items():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import warnings
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from strandline import errors
@@ -11,13 +12,14 @@ from strandline._base.arrow import empty_table
 from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._input_schema import search_all
 from strandline.pipeline._inputs import by_partition
+from strandline.pipeline._key_types import with_stable_keys
 from strandline.pipeline._merge import merged, ranked
-from strandline.pipeline._outputs import note_key
 from strandline.pipeline._partition_buffer import ERROR
 from strandline.pipeline._query import NO_TOPIC, column_errors
 from strandline.pipeline._read_budget import MIN_BATCH_BYTES
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._tables import KeptTable
+from strandline.pipeline._topics import check_tables
 from strandline.pipeline._windows import Call
 from strandline.pipeline._writer import TopicResult
 
@@ -55,7 +57,8 @@ class QueryCalls:
         self._readers = readers
         self._outputs = outputs
         self._state_store = state_store
-        self._tables = {name: KeptTable(readers[name]) for name in context.spec.tables}
+        check_deletion = partial(check_tables, context.spec, writer.client)
+        self._tables = {name: KeptTable(readers[name], check_deletion) for name in context.spec.tables}
 
         self.batching_check = BatchingCheck(context.query, state.get("checked"), is_enabled=context.checks_batching)
         self.key_forms: dict[str, str] = state.get("keys", {})
@@ -75,10 +78,10 @@ class QueryCalls:
         empty = {name: self._readers[name].empty() for name in self._spec.rows}
         written = []
         for piece in self._state_store.pieces(call, empty):
-            written += self._run_call(piece, failure_note)
+            for topic, table in self._run_call(piece, failure_note):
+                written.append(TopicResult(topic, with_stable_keys(self._spec, self.key_forms, topic, table)))
 
         for topic, table in written:
-            note_key(self.key_forms, topic, table, self._spec.key_of(topic))
             if (mark := self._outputs.open(topic)) is not None:
                 mark.note(table, Call({}, call.start, call.end + self._spec.overlap), self._spec.time_names())
         return written

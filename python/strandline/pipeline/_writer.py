@@ -168,6 +168,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
 
         for topic, table, options in changes:
             self.send(topic, table, **options)
+            state["changelogs"][topic]["end"] = self.written_ends(topic)[0]
         for topic, table in results:
             self._send_result(topic, table)
             if topic in marks:

@@ -312,8 +312,7 @@ def test_failover(site: Site) -> None:
     ) as warned:
         site.catch_up()
     assert len(warned) == 1
-    # Only the pipeline uses `sl.state`.
-    assert ("until you call reset()" in str(warned[0].message)) == isinstance(site.kind, jobs.Pipeline)
+    assert "reset()" not in str(warned[0].message)
     site.feed(20, 25)
     site.catch_up()
     counts = Counter(site.delivered())

@@ -199,3 +199,67 @@ def test_run_command_can_disable_the_check(
         producer.send_table("events", pa.table({"n": range(4)}))
         assert service.main(arguments) == 1
         assert "--no-check to strandline run" in capsys.readouterr().err
+
+
+# This overlooks that a micro-batch can contain several orders of one user.
+ADD_EACH = "SELECT user, coalesce(total, 0) + amount AS total FROM orders LEFT JOIN totals USING (user)"
+TOTALS = sl.state(key="user", schema={"user": pa.string(), "total": pa.int64()})
+
+
+def add_each(orders: pa.Table, totals: pa.Table) -> dict[str, pa.Table]:
+    known = {row["user"]: row["total"] for row in totals.to_pylist()}
+    rows = [{"user": row["user"], "total": known.get(row["user"], 0) + row["amount"]} for row in orders.to_pylist()]
+    return dict.fromkeys(["out", "totals"], pa.Table.from_pylist(rows))
+
+
+def load_orders(cluster: sl.Cluster, topic: str = "orders") -> None:
+    """Send orders that all have the same timestamp."""
+    with cluster.producer() as producer:
+        rows = [{"user": f"u{number % 3}", "amount": 5, "at": 1_780_000_000_000} for number in range(30)]
+        producer.send_table(topic, rows, timestamp="at")
+
+
+@pytest.mark.parametrize(
+    ("query", "options"),
+    [
+        ({"out": ADD_EACH, "totals": ADD_EACH}, {}),
+        (add_each, {}),
+        (ADD_EACH, {"output": "totals", "key": "user"}),
+        ({"out": ADD_EACH, "totals": ADD_EACH}, {"inputs": {"orders": "orders", "more": "more", "totals": TOTALS}}),
+    ],
+    ids=["sql", "function", "keyed output", "two inputs"],
+)
+def test_stateful_query_is_checked_if_all_rows_share_a_timestamp(cluster: sl.Cluster, query: Any, options: Any) -> None:
+    load_orders(cluster)
+    load_orders(cluster, "more")
+    job = cluster.pipeline("p", query, **{"inputs": {"orders": "orders", "totals": TOTALS}} | options)
+
+    with pytest.raises(sl.PipelineError, match="different values of 'total'"):
+        job.run(until="latest")
+    assert written(cluster, column="total") == written(cluster, "totals", "total") == []
+
+
+def test_a_column_with_the_current_time_passes_the_check(cluster: sl.Cluster) -> None:
+    ticks = itertools.count()
+
+    def stamp(events: pa.Table) -> pa.Table:
+        return events.select(["ts"]).append_column("at", pa.array([next(ticks)] * len(events), pa.timestamp("ms")))
+
+    send(cluster, range(4))
+    job = pipeline(cluster, stamp, window=None)
+    assert len(job.preview()) == 4
+    assert job.run(until="latest").written == 4
+
+
+def test_the_current_time_does_not_hide_other_differences(cluster: sl.Cluster) -> None:
+    send(cluster, range(4))
+    query = "SELECT ts, now() AS at, count(*) OVER () AS n FROM events"
+    with pytest.raises(sl.PipelineError, match="different values of 'n'") as raised:
+        pipeline(cluster, query, window=None).run(until="latest")
+    assert "nondeterminism" not in str(raised.value)
+
+
+def test_the_error_for_a_nondeterministic_query_names_that_cause(cluster: sl.Cluster) -> None:
+    send(cluster, range(4))
+    with pytest.raises(sl.PipelineError, match="nondeterminism, such as the current time, random numbers"):
+        pipeline(cluster, SamplingModel(), window=None).run(until="latest")

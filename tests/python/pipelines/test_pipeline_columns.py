@@ -191,19 +191,28 @@ def test_output_schema_evolves_with_the_input_schema(cluster: sl.Cluster, query:
 
 
 @pytest.mark.parametrize("path", ["paid.", ""])
-def test_a_record_that_becomes_a_union_is_reported(
-    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, path: str
-) -> None:
+def test_a_record_that_becomes_a_union_keeps_its_fields(cluster: sl.Cluster, path: str) -> None:
     card, cash = record("Card", amount="int"), record("Cash", given="int")
     with cluster.producer() as producer:
         topic = Subject(cluster, producer)
         inputs = {"events": sl.rows(topic.topic, value_format="schema")}
         for kinds in ([card], [card, cash]):
-            assert "union" not in caplog.text
             paid = {"amount": 5}
             topic.send_avro(*(record("Order", paid=kinds), {"paid": paid}) if path else (kinds, paid))
             pipeline(cluster, f"SELECT {path}amount FROM events", inputs=inputs, window=None).run(until="end")
-    assert f"read its values from {path}Card, {path}Cash" in caplog.text
+    assert cluster.topic("out").to_pyarrow(value_format="auto")["amount"].to_pylist() == [5, 5]
+
+
+def test_a_record_that_becomes_a_union_within_a_list_keeps_its_fields(cluster: sl.Cluster) -> None:
+    card, cash = record("Card", amount="int"), record("Cash", given="int")
+    with cluster.producer() as producer:
+        topic = Subject(cluster, producer)
+        inputs = {"events": sl.rows(topic.topic, value_format="schema")}
+        for kinds, payments in (([card], [{"amount": 5}]), ([card, cash], [{"given": 9}, {"amount": 6}])):
+            topic.send_avro(record("Order", paid={"type": "array", "items": kinds}), {"paid": payments})
+            query = "SELECT [payment.amount FOR payment IN paid] AS amounts FROM events"
+            pipeline(cluster, query, inputs=inputs, window=None).run(until="end")
+    assert cluster.topic("out").to_pyarrow(value_format="auto")["amounts"].to_pylist() == [[5], [None, 6]]
 
 
 @pytest.mark.matrix

@@ -164,10 +164,14 @@ def test_fractional_value_never_silently_changes_integer_keys(cluster: sl.Cluste
     for number in (7, 0.5, 7):
         with cluster.producer() as producer:
             producer.send("in", {"id": number})
-        pipeline(cluster, f"SELECT id AS {column} FROM events", inputs=inputs, window=None, key=column).run(until="end")
-    if column == "id":
-        assert cluster.topic("out").to_pyarrow(key_format="int64")["key"].to_pylist() == [7, 7]
-    assert any("whole-number floats" in str(warning.message) for warning in recwarn) == (column != "id")
+        job = pipeline(cluster, f"SELECT id AS {column} FROM events", inputs=inputs, window=None, key=column)
+        if column != "id" and number == 0.5:
+            with pytest.raises(sl.PipelineError, match="changed from the type int64 to the type double"):
+                job.run(until="end")
+            break
+        job.run(until="end")
+    assert cluster.topic("out").to_pyarrow(key_format="int64")["key"].to_pylist() == ([7, 7] if column == "id" else [7])
+    assert not any("whole-number floats" in str(warning.message) for warning in recwarn)
 
 
 @pytest.mark.parametrize("first", [[Decimal("1.50")], [Decimal("1.50"), None]], ids=str)
