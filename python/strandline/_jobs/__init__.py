@@ -16,6 +16,7 @@ Each module depends only on the modules listed above it.
 | `origins` | checks that a saved position belongs to a topic, even after a migration |
 | `epochs` | detects a log that has lost records, even if their offsets were reused |
 | `cursor` | a position in an input; detects recreated topics, failovers, and lost offsets or tombstones |
+| `key_order` | finds records that a newer record of another partition has replaced |
 | `display` | formats rows for error messages and notebooks |
 | `pace` | decides how long a job pauses between micro-batches |
 | `arrivals` | wakes a job when a record arrives |

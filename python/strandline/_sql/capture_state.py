@@ -11,7 +11,7 @@ if it resumed from a checkpoint with per-table LSNs, so the current format has a
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, NotRequired, TypedDict
 
 from strandline._jobs.log import State, StateFormat
 
@@ -66,6 +66,10 @@ class Shape(TypedDict):
     entries: list[int]
     # Columns in attribute number order, including dropped columns.
     columns: list[list[Any]]
+    # The catalog row version of each enum label in the captured columns, by OID.
+    labels: NotRequired[dict[str, int]]
+    # The tables that inherit from this one. Their rows are in their own topics.
+    children: NotRequired[list[str]]
 
 
 class SavedTable(TypedDict):

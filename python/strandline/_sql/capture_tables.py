@@ -64,6 +64,12 @@ def table_of(job: str, state: CaptureState, table_name: Name) -> JobTable | None
     if saved_table["reading"]:
         advice = 'Retry after the capture has caught up, for example with run(until="latest")'
         raise NotReady(f"capture {job!r} has yet to read table {qualified_name}, so its topic may lack rows. {advice}")
+    if children := saved_table["shape"].get("children"):
+        problem = (
+            f"table {qualified_name} of capture {job!r} would lack the rows of its child tables {', '.join(children)}"
+        )
+        own_rows = f'latest.{quoted(topic_of(job, qualified_name))} with value_format="debezium"'
+        raise JobError(f"{problem}: read each child table by name, and the parent's own rows from {own_rows}")
 
     columns = {column.name: column for column in columns_of(saved_table["shape"], "kept")}
     base_types = {name: _base_of(column)[0] for name, column in columns.items()}

@@ -30,13 +30,14 @@ def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list
     return [scan.schema.field(name).with_name(name.removeprefix("value.")) for name in names]
 
 
-def fields_after_change(topic: Topic, record: NativeScan) -> list[str] | None:
-    """Return the fields of the new row in one Debezium event; `None` if it has no new row or is not JSON."""
-    for value in latest.shaped(topic, record, columns=["value"]).to_pyarrow()["value"].to_pylist():
+def fields_after_change(topic: Topic, records: NativeScan) -> list[str] | None:
+    """Return the fields of the last new row in these Debezium events; `None` if no JSON event has a new row."""
+    values = latest.shaped(topic, records, columns=["value"]).to_pyarrow()["value"].drop_null()
+    for value in reversed(values.to_pylist()):
         try:
             event = json.loads(value)
         except ValueError:
-            return None
+            continue
         match event:
             case {"after": dict(row)} | {"payload": {"after": dict(row)}}:
                 return list(row)

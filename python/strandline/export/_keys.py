@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 
+from strandline._jobs.key_order import RecordKeys
 from strandline._strandline import _json_rows
 from strandline.export._specs import PARTITION, TIMESTAMP
 from strandline.scan._last_rows import last_of_each_key
@@ -12,6 +13,11 @@ from strandline.scan._last_rows import last_of_each_key
 def _encoded(rows: pa.Table, key: list[str]) -> pa.Array:
     """Return each row's key as JSON, in which null is an ordinary value."""
     return pa.record_batch(_json_rows(rows.select(key)))[0]
+
+
+def record_keys(rows: pa.Table, key: list[str]) -> RecordKeys:
+    """Return the key, partition and timestamp of each row."""
+    return RecordKeys(_encoded(rows, key), rows[PARTITION], rows[TIMESTAMP])
 
 
 def last_rows(rows: pa.Table, key: list[str]) -> pa.Table:

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
 MICRO_BATCH_BYTES = 128 << 20
 # The number of rows per Arrow batch.
 BATCH_ROWS = 1 << 15
+# The number of offsets per read in the search for a partition's last change event.
+_TAIL_RECORDS = 100
 NULL_KEY = "it has no value for the key column"
 _REASON = OWN + "reason"
 _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
@@ -144,10 +146,18 @@ class Reader:
         rows, misfits = _split_invalid(rows)
 
         if rows.num_rows and not pc.all(rows[DELETED]).as_py():
-            self._warn_of_missing_fields(scanned, scan, records)
             if self._spec.value_format == "debezium":
-                self._warn_of_dropped_columns(scanned, scan, records, rows)
+                self._check_dropped_columns(scanned, scan, records, rows)
+            self._warn_of_missing_fields(scanned, scan, records)
         return MicroBatch(result.next_offsets, record_count, rows if rows.num_rows else None, misfits, result.has_gaps)
+
+    def read_all(self, records: NativeScan) -> Iterator[MicroBatch]:
+        """Read all records, one micro-batch at a time."""
+        while records.ranges:
+            batch = self.read(records)
+            yield batch
+            remaining = [(partition, batch.ends.get(partition, first), end) for partition, first, end in records.ranges]
+            records = records.within([(partition, first, end) for partition, first, end in remaining if first < end])
 
     def _flag_missing_values(
         self, rows: pa.Table, scanned: pa.Table, scan: NativeScan, records: NativeScan
@@ -314,23 +324,48 @@ class Reader:
             self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
         self._missing_fields |= missing
 
-    def _warn_of_dropped_columns(
-        self, scanned: pa.Table, scan: NativeScan, records: NativeScan, rows: pa.Table
-    ) -> None:
-        """Warn once per declared field missing from the last change event's new row. Its old row may still have it."""
+    def _check_dropped_columns(self, scanned: pa.Table, scan: NativeScan, records: NativeScan, rows: pa.Table) -> None:
+        """Report the declared fields that the last change event's new row lacks. Its old row may still have them.
+
+        A change event lists all columns of its table. So if it has an undeclared column, a field may have been renamed,
+        and its values would be lost. Otherwise, the field was dropped, and null is its value.
+        """
         nullable = {field for name, field in self._declared_fields(scan).items() if scanned[name].null_count}
-        if nullable <= self._missing_fields:
+        if not nullable or self._schema is None:
             return
 
         last_position = rows.select([PARTITION, OFFSET]).filter(pc.invert(rows[DELETED]))[-1:]
         if (present := fields_after_change(self._topic, selected(records, *last_position.columns))) is None:
             return
 
-        for field in sorted(nullable - {*present}):
+        missing = nullable - {*present}
+        undeclared = [name for name in present if name not in self._schema.names]
+        if (
+            missing
+            and undeclared
+            and (lost := sorted(missing - self._newest_fields(last_position[PARTITION][0].as_py())))
+        ):
+            problem = (
+                f"the events of {self._spec.topic} lack the field {lost[0]!r}, but have {', '.join(undeclared[:20])}"
+            )
+            advice = "if the column was renamed, add its new name to schema=. If it was dropped, remove it from schema="
+            raise ValueError(f"{problem}: {advice}")
+
+        for field in sorted(missing - self._missing_fields):
             found = f"the latest event in {self._spec.topic} has only the fields {', '.join(present[:20])}"
-            advice = "If the column was renamed or dropped, update schema="
+            advice = "If the column was dropped, update schema="
             self._runner.log_once(f"field {field}", f"writes nulls for the field {field!r}, because {found}. {advice}")
             self._missing_fields.add(field)
+
+    def _newest_fields(self, partition: int) -> set[str]:
+        """Return the fields of a partition's last new row, which include any columns that were added later."""
+        log = self._topic._job_scan(partitions=[partition], columns=["offset"])._native
+        [(_, log_start, end)] = log.ranges
+        for stop in range(end, log_start, -_TAIL_RECORDS):
+            tail = log.within([(partition, max(log_start, stop - _TAIL_RECORDS), stop)])
+            if (fields := fields_after_change(self._topic, tail)) is not None:
+                return {*fields}
+        return set()
 
     def _required_nulls(
         self, scanned: pa.Table, scan: NativeScan, records: NativeScan

@@ -25,17 +25,13 @@ class Superseded:
         # The partitions and offsets of records that are the latest for their key, or whose key is unreadable.
         self._kept_positions: list[pa.Table] = []
         latest: pa.Table | None = None
-        while records.ranges:
-            batch = reader.read(records)
+        for batch in reader.read_all(records):
             if batch.misfits.num_rows:
                 self._kept_positions.append(batch.misfits)
             if batch.rows is not None:
                 parts = [batch.rows] if latest is None else [latest, batch.rows]
                 rows = pa.concat_tables(parts, promote_options="permissive")
                 latest = latest_rows(rows, key)
-
-            remaining = [(partition, batch.ends.get(partition, first), end) for partition, first, end in records.ranges]
-            records = records.within([(partition, first, end) for partition, first, end in remaining if first < end])
 
         if latest is not None:
             self._kept_positions.append(latest.select([PARTITION, OFFSET]).rename_columns(["partition", "offset"]))

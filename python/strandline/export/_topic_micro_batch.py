@@ -12,14 +12,19 @@ from strandline import errors
 from strandline._jobs import topics
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
+from strandline._jobs.key_order import KeyOrder
 from strandline.export import _columns as columns, _deletions as deletions, _partitioning as partitioning
+from strandline.export._keys import record_keys
 from strandline.export._reader import MICRO_BATCH_BYTES, NULL_KEY
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, OFFSET, PARTITION, layout_of
 from strandline.export._superseded import Superseded
 from strandline.export._target import RELOCATE, visible
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from strandline._jobs.arrivals import Arrivals
+    from strandline._jobs.key_order import RecordKeys
     from strandline._jobs.log import StateLog
     from strandline._jobs.topics import Ranges
     from strandline._strandline import NativeScan
@@ -58,6 +63,7 @@ class TopicMicroBatchLoop:
         self._reader = context.new_reader(self._state["value_format"])
         if self._spec.key:
             self._plan_backfill()
+        self._key_order = KeyOrder(self._cursor, from_saved(self._state["first"]), self._read_keys)
 
         self._commit()
         log.settle_all()
@@ -217,7 +223,7 @@ class TopicMicroBatchLoop:
             batch = self._reader.read(records)
             if self._spec.key:
                 self._check_tombstones(batch)
-                batch = self._without_superseded(batch, records)
+                batch = self._without_outdated(self._without_superseded(batch, records))
 
             state["hive_paths"] = True
             rows = self._prepare_rows(batch)
@@ -295,6 +301,23 @@ class TopicMicroBatchLoop:
             rows = rows.filter(pc.invert(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill_ends)))
             batch = batch._replace(rows=rows if rows.num_rows else None)
         return batch
+
+    def _without_outdated(self, batch: MicroBatch) -> MicroBatch:
+        """Drop the rows whose key has a newer record in another partition."""
+        if batch.rows is None or not self._key_order.is_needed:
+            return batch
+
+        is_outdated = self._key_order.outdated_mask(record_keys(batch.rows, self._spec.key))
+        if not is_outdated.true_count:
+            return batch
+        rows = batch.rows.filter(pc.invert(is_outdated))
+        return batch._replace(rows=rows if rows.num_rows else None)
+
+    def _read_keys(self, ranges: Ranges) -> Iterator[RecordKeys]:
+        offsets = [(partition, first, end) for partition, (first, end) in ranges.items()]
+        for batch in self._reader.for_keys().read_all(self._cursor.log()._native.within(offsets)):
+            if batch.rows is not None:
+                yield record_keys(batch.rows, self._spec.key)
 
     def _prepare_rows(self, batch: MicroBatch) -> pa.Table | None:
         """Return the rows that a micro-batch writes, and record their columns in the checkpoint."""

@@ -57,7 +57,15 @@ WITH RECURSIVE
     typed (number, type, modifier) AS (
         SELECT attnum, atttypid, atttypmod FROM pg_attribute, own WHERE attrelid = own.oid AND attnum > 0
         UNION ALL
-        SELECT number, typbasetype, typtypmod FROM typed JOIN pg_type t ON t.oid = type AND typtype = 'd')
+        SELECT number, typbasetype, typtypmod FROM typed JOIN pg_type t ON t.oid = type AND typtype = 'd'),
+    nested (number, type) AS (
+        SELECT attnum, atttypid FROM pg_attribute, own WHERE attrelid = own.oid AND attnum > 0
+        UNION
+        SELECT number, part FROM nested JOIN pg_type t ON t.oid = type, LATERAL (
+            VALUES (typbasetype), (typelem)
+            UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid AND attnum > 0
+            UNION ALL SELECT rngsubtype FROM pg_range WHERE t.oid IN (rngtypid, rngmultitypid)) parts (part)
+        WHERE part <> 0)
 SELECT json_build_object(
     'oid', own.oid::bigint, 'schema', nspname, 'name', relname, 'kind', relkind,
     'is_owned', pg_has_role(relowner, 'USAGE'), 'is_readable', has_table_privilege(own.oid, 'SELECT'),
@@ -79,6 +87,9 @@ SELECT json_build_object(
     'children', array(
         SELECT json_build_array(inhrelid::bigint, inhrelid::regclass::text) FROM pg_inherits
         WHERE inhparent = own.oid AND relkind = 'r' ORDER BY inhrelid),
+    'labels', array(
+        SELECT json_build_array(number, e.oid::bigint, e.xmin::text::bigint)
+        FROM nested JOIN pg_enum e ON enumtypid = type),
     'publication', (SELECT to_jsonb(pub) FROM pub),
     'entries', array(
         SELECT json_build_array(
@@ -148,6 +159,11 @@ class Table:
         if earlier["files"] != self.shape["files"] or earlier["entries"] != self.shape["entries"]:
             return False
 
+        # Renaming an enum label changes the text of its rows without writing them.
+        label_versions = self.shape.get("labels", {})
+        if any(label_versions.get(oid, version) != version for oid, version in earlier.get("labels", {}).items()):
+            return False
+
         # Columns are in attribute number order and include dropped ones, so added columns can only be at the end.
         old_columns = [Column(*column)._replace(modifier=0) for column in earlier["columns"]]
         new_columns = [Column(*column)._replace(modifier=0) for column in self.shape["columns"]]
@@ -212,6 +228,8 @@ class _CatalogEntry(NamedTuple):
     # The table and its partitions.
     relations: list[_Relation]
     children: dict[int, str]
+    # The column number, OID and row version of each enum label that a column can contain.
+    labels: list[list[int]]
     # The row of `pg_publication` and its version, or an empty dict if the publication does not exist.
     publication: dict[str, Any]
     publication_entries: list[_PublicationEntry]
@@ -237,7 +255,17 @@ def describe_all(db: Connection, spec: CaptureSpec) -> list[Table]:
     """
     tables = [describe(db, spec, given_name) for given_name in spec.tables]
     _check_no_overlap(spec, tables)
+    _check_children(spec, tables)
     return tables
+
+
+def _check_children(spec: CaptureSpec, tables: list[Table]) -> None:
+    """Raise if some rows of a table are stored in a child table that is not captured."""
+    captured_oids = {table.oid for table in tables}
+    for table in tables:
+        if omitted := [name for oid, name in table.children.items() if oid not in captured_oids]:
+            problem = f"table {table.title} includes the rows of its child tables {', '.join(omitted)}"
+            raise cannot_capture(spec, f"{problem}: add them to tables=")
 
 
 def _check_no_overlap(spec: CaptureSpec, tables: list[Table]) -> None:
@@ -305,6 +333,7 @@ def _parse_catalog_entry(fields: dict[str, Any]) -> _CatalogEntry:
         backfilled_columns=fields["filled"],
         relations=[_Relation(*values) for values in fields["tree"]],
         children=dict(fields["children"]),
+        labels=fields["labels"],
         publication=fields["publication"] or {},
         publication_entries=[_PublicationEntry(*values) for values in fields["entries"]],
     )
@@ -327,7 +356,7 @@ def _table_from_rows(db: Connection, spec: CaptureSpec, given_name: str, rows: l
         or _ownership_problem(db, spec, table)
         or _primary_key_problem(table)
         or _replica_identity_problem(table)
-        or _column_selection_problem(table, columns, selected_columns)
+        or _column_selection_problem(given_name, table, columns, selected_columns)
     )
     if problem:
         raise cannot_capture(spec, f"table {given_name} {problem}")
@@ -374,6 +403,8 @@ def _shape(table: _CatalogEntry, columns: list[Column]) -> Shape:
         files=[[relation.oid, relation.file_node, relation.attached_by] for relation in table.relations],
         entries=[publication_version, *entry_oids],
         columns=[list(column) for column in columns],
+        labels={str(oid): version for number, oid, version in table.labels if columns[number - 1].use == "kept"},
+        children=list(table.children.values()),
     )
 
 
@@ -431,9 +462,9 @@ def _replica_identity_problem(table: _CatalogEntry) -> str | None:
 
 
 def _column_selection_problem(
-    table: _CatalogEntry, columns: list[Column], selected_columns: list[str] | None
+    given_name: str, table: _CatalogEntry, columns: list[Column], selected_columns: list[str] | None
 ) -> str | None:
-    """Return why the selected columns cannot be captured: they omit part of the key, or one does not exist."""
+    """Return why the selected columns cannot be captured: they omit part of the key, or one is unavailable."""
     captured_names = {column.name for column in columns if column.use == "kept"}
     if not captured_names.issuperset(table.key):
         return f"has the key {', '.join(table.key)}, which must be among its captured columns"
@@ -442,6 +473,15 @@ def _column_selection_problem(
     for name in selected_columns or ():
         if name not in existing_names:
             return f"has no column {name!r}. If it was dropped or renamed, change tables="
+
+    unsent_names = [column.name for column in columns if column.use == "unsent"]
+    if wanted := [name for name in unsent_names if selected_columns is None or name in selected_columns]:
+        cause = "only PostgreSQL 18 and later publish them, with publish_generated_columns = stored"
+        selection = {given_name: [column.name for column in columns if column.use == "kept"]}
+        return (
+            f"has generated columns that would be missing ({', '.join(wanted)}), because {cause}: to omit them, select "
+            f"the other columns, as in tables={selection!r}"
+        )
     return None
 
 

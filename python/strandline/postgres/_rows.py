@@ -11,8 +11,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, integer, null, text
+from strandline._jobs.key_order import RecordKeys
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.capture_state import BYTEA, TIMESTAMP, TIMESTAMPTZ
+from strandline._strandline import _json_rows
 from strandline.errors import PipelineError
 from strandline.postgres._database import quoted
 from strandline.scan import _formats as formats
@@ -103,7 +105,7 @@ class Reader:
     """Reads records as rows for the target table.
 
     The rows have the columns `c0`, `c1` and so on, followed by `deleted`, `partition`, `offset` and `reason`. `reason`
-    is null unless the record is known to be invalid.
+    is null unless the record is known to be invalid. The rows of a keyed sink also have a `timestamp`.
     """
 
     def __init__(self, spec: SinkSpec, target: Target, scan: Callable[..., Scan]) -> None:
@@ -148,6 +150,13 @@ class Reader:
         turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
         return MicroBatch(rows.append_column("turn", turns), count, result.next_offsets)
 
+    def record_keys(self, rows: pa.Table) -> RecordKeys:
+        """Return the key, partition and timestamp of each row of a keyed sink."""
+        columns = [f"c{index}" for index, column in enumerate(self.target.written) if column.name in self.spec.key]
+        keys = rows[columns[0]] if len(columns) == 1 else pa.record_batch(_json_rows(rows.select(columns)))[0]
+        valid_keys = pc.if_else(rows["reason"].is_null(), keys, null(keys.type))
+        return RecordKeys(valid_keys, rows["partition"], rows["timestamp"])
+
     def _scan_fields(self, ranges: Ranges) -> _ScanResult:
         """Call `_read_batches` with the fields that the target needs, and again if one shadows a metadata column."""
         fields = [source.removeprefix("value.") for source in self.sources.values() if source not in RECORD_COLUMNS]
@@ -182,7 +191,7 @@ class Reader:
 
         selected = ["partition", "offset"]
         if self.spec.key:
-            selected.append("key")
+            selected += ["key", "timestamp"]
         if operation is not None:
             selected.append(operation)
         selected += sources.values()
@@ -251,6 +260,8 @@ class Reader:
             columns[f"c{index}"] = cells
 
         metadata = {"deleted": deleted, "partition": batch["partition"], "offset": batch["offset"], "reason": reasons}
+        if self.spec.key:
+            metadata["timestamp"] = batch["timestamp"]
         return pa.record_batch(columns | metadata)
 
     def _tombstone_key_columns(self, key: Any) -> dict[str, str | None]:

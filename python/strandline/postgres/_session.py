@@ -15,7 +15,7 @@ from strandline._jobs import topics
 from strandline._jobs.origins import lineage_of_topic, topic_id
 from strandline._jobs.topic_configs import COMPACTED, TopicConfigs
 from strandline._jobs.watchdog import Obstacle
-from strandline._sql.capture_state import SavedTable, columns_of
+from strandline._sql.capture_state import SavedTable
 from strandline.postgres import _catalog as catalog, _replication as replication, _source as source
 from strandline.postgres._database import end_other_backends
 from strandline.postgres._decoder import Decoder, NeedsReread
@@ -213,7 +213,6 @@ class Session:
         # A table needs a new snapshot read if it or its topic is new, if a schema change may have altered its rows, or
         # if an earlier run left its read unfinished.
         for title, table in self.tables.items():
-            self._warn_of_omissions(table)
             has_same_rows = title in writer.tables and writer.follow_shape(table)
             if not self._has_same_topic(table):
                 self._add_table(table)
@@ -228,25 +227,6 @@ class Session:
         writer.commit()
         self._reconciled_at = monotonic()
         return needs_restart
-
-    def _warn_of_omissions(self, table: Table) -> None:
-        """Warn once about generated columns and child tables whose data the capture does not include."""
-        log_once = self.context.reporter.log_once
-        unpublished_columns = [
-            column.name
-            for column in columns_of(table.shape, "unsent")
-            if table.selected_columns is None or column.name in table.selected_columns
-        ]
-        if unpublished_columns:
-            message = f"omits {', '.join(unpublished_columns)} of {table.title}"
-            reason = "only PostgreSQL 18 and later publish generated columns, with publish_generated_columns = stored"
-            log_once(message, f"{message}, because {reason}")
-
-        if table.children:
-            captured = {other.oid for other in self.tables.values()}
-            if children := [name for oid, name in table.children.items() if oid not in captured]:
-                message = f"omits the rows of {', '.join(children)}, which inherit from {table.title}"
-                log_once(message, f"{message}: add these child tables to tables=")
 
     def _has_same_topic(self, table: Table) -> bool:
         """Create a table's topic if needed, and return whether it is the topic that the checkpoint describes."""

@@ -75,6 +75,7 @@ class SinkContext:
             time.time(),
             named_columns=frozenset(),
             epochs=cursor.epochs_to_save(offsets),
+            first_offsets=offsets if any(offsets.values()) else None,
         )
 
     def check_claim(self, db: Connection, target: Target) -> None:

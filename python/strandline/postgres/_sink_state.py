@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Target
 
 # `run` is the owner's ID, `@`, and the OIDs of the database and this table, which let a later run detect a restore.
-# `offsets` maps each partition to its next offset, "columns" to `Checkpoint.named_columns`, and "epochs" to
-# `Checkpoint.epochs`.
+# `offsets` maps each partition to its next offset, "columns" to `Checkpoint.named_columns`, "epochs" to
+# `Checkpoint.epochs`, and "first" to `Checkpoint.first_offsets`.
 _TABLES = {
     "strandline_state": "name text PRIMARY KEY, run text NOT NULL, topic text NOT NULL, topic_id text, "
     "table_oid bigint NOT NULL, offsets jsonb NOT NULL, unread_since double precision NOT NULL",
@@ -55,6 +55,8 @@ class Checkpoint(NamedTuple):
     named_columns: frozenset[str] | None = None
     # The leader epochs of the offsets, or `None` if the checkpoint does not list them.
     epochs: SavedEpochs | None = None
+    # The offsets at which the sink started, or `None` for the beginning of the topic.
+    first_offsets: dict[int, int] | None = None
 
 
 class Saved(NamedTuple):
@@ -96,7 +98,9 @@ def load(db: Connection, schema: str, name: str, *, lock: bool = False) -> Saved
     run, table_oid, topic, topic_id, offsets, unread_since = row
     named_columns = frozenset(offsets.pop("columns")) if "columns" in offsets else None
     epochs = offsets.pop("epochs", None)
-    return Saved(run, table_oid, Checkpoint(topic, topic_id, from_saved(offsets), unread_since, named_columns, epochs))
+    first_offsets = from_saved(offsets.pop("first")) if "first" in offsets else None
+    checkpoint = Checkpoint(topic, topic_id, from_saved(offsets), unread_since, named_columns, epochs, first_offsets)
+    return Saved(run, table_oid, checkpoint)
 
 
 def has_earlier_rows(db: Connection, target: Target) -> bool:
@@ -108,12 +112,14 @@ def has_earlier_rows(db: Connection, target: Target) -> bool:
 
 
 def _values(saved: Saved) -> list[object]:
-    topic, topic_id, offsets, unread_since, named_columns, epochs = saved.checkpoint
+    topic, topic_id, offsets, unread_since, named_columns, epochs, first_offsets = saved.checkpoint
     progress: dict[str, object] = {str(partition): offset for partition, offset in offsets.items()}
     if named_columns is not None:
         progress["columns"] = sorted(named_columns)
     if epochs is not None:
         progress["epochs"] = epochs
+    if first_offsets is not None:
+        progress["first"] = first_offsets
     return [saved.run, saved.table_oid, topic, topic_id, json.dumps(progress), unread_since]
 
 

@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs.display import newest_rows
+from strandline._jobs.key_order import KeyOrder
 from strandline._jobs.origins import failovers_in
 from strandline._jobs.pace import MicroBatchPace
 from strandline._jobs.topics import RECORD_COLUMNS
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._jobs.arrivals import Arrivals
+    from strandline._jobs.key_order import RecordKeys
     from strandline._jobs.topics import Ranges
     from strandline._sql.upstream import Upstream
     from strandline.postgres._database import Connection
@@ -147,6 +149,7 @@ class TopicMicroBatchLoop:
         self._db = db
         self._target = describe_target(context, db)
         self._checkpoint = context.claim.acquire(db, self._target, self._resume)
+        self._key_order = KeyOrder(self._cursor, self._checkpoint.first_offsets or {}, self._read_keys)
         # The target for which the temporary table was created.
         self._staged_target: Target | None = None
 
@@ -179,7 +182,10 @@ class TopicMicroBatchLoop:
 
         # Discard the bookkeeping left behind if this sink previously replicated a table.
         replicas.forget(self._db, self._target.schema, context.name)
-        return checkpoint._replace(topic_id=cursor.id_to_save, offsets=cursor.positions, epochs=epochs)
+        first_offsets = checkpoint.first_offsets and cursor.rewound(checkpoint.first_offsets)
+        return checkpoint._replace(
+            topic_id=cursor.id_to_save, offsets=cursor.positions, epochs=epochs, first_offsets=first_offsets
+        )
 
     def _require_empty_table(self) -> None:
         if may_have_rows(self._db, self._target):
@@ -255,6 +261,9 @@ class TopicMicroBatchLoop:
         named_columns = self._named_columns()
         reader, (rows, count, ends) = self._read(ranges, named_columns)
         self._check_fields(reader)
+        if context.spec.key and rows.num_rows and self._key_order.is_needed:
+            is_outdated = self._key_order.outdated_mask(reader.record_keys(rows))
+            rows = rows.filter(pc.invert(is_outdated)) if is_outdated.true_count else rows
 
         target = reader.target
         if target != self._staged_target:
@@ -285,6 +294,17 @@ class TopicMicroBatchLoop:
             names = [column.name for column in target.written]
             context.reporter.newest = pa.table(newest_rows(rows).columns[: len(names)], names)
         context.claim.note_committed(checkpoint)
+
+    def _read_keys(self, ranges: Ranges) -> Iterator[RecordKeys]:
+        spec = self._context.spec
+        reader = Reader(spec, with_source_columns(spec, self._target, ()), self._cursor.scan)
+        for partition, (first, end) in ranges.items():
+            while first < end:
+                self._context.pause(0)
+                micro_batch = reader.read({partition: (first, end)})
+                first = micro_batch.next_offsets[partition]
+                if micro_batch.rows.num_rows:
+                    yield reader.record_keys(micro_batch.rows)
 
     def _named_columns(self) -> set[str]:
         """Return the table's columns that the records before the checkpoint have named."""

@@ -83,9 +83,13 @@ def test_rejected_table_leaves_no_publication_slot_or_topic(case: Case, table: s
 
 def test_generated_column_never_blocks_application_writes(case: Case) -> None:
     case.db.table("t", "id int PRIMARY KEY, v int, twice int GENERATED ALWAYS AS (2 * v) STORED")
-    case.after("INSERT INTO t VALUES (1, 1)")
-    assert case.after("UPDATE t SET v = 2") == "u"
     is_published = int(case.db("SHOW server_version_num")[0][0]) >= 180000
+    if not is_published:
+        case.refuses(r"would be missing \(twice\).*tables=\{'t': \['id', 'v'\]\}", ["t"])
+        case.refuses(r"would be missing \(twice\)", {"t": ["id", "twice"]})
+    tables = ["t"] if is_published else {"t": ["id", "v"]}
+    case.after("INSERT INTO t VALUES (1, 1)", tables)
+    assert case.after("UPDATE t SET v = 2", tables) == "u"
     assert case.rows == {1: {"v": 2, "twice": 4} if is_published else {"v": 2}}
     if is_published:
         case.db.table("u", "id int PRIMARY KEY, twice int GENERATED ALWAYS AS (2 * id) VIRTUAL")

@@ -487,3 +487,35 @@ print(*sorted({{"duckdb", "pandas", "polars", "psycopg", "pyarrow"}} & sys.modul
 """
     assert subprocess.check_output([sys.executable, "-c", program], text=True).split() == ["psycopg", "pyarrow"]
     assert len(case.rows()) == 1
+
+
+@pytest.mark.parametrize("batch_rows", [2, 100])
+@pytest.mark.parametrize("is_one_run", [False, True])
+def test_an_older_record_of_another_partition_never_wins(case: Case, batch_rows: int, is_one_run: bool) -> None:
+    case.cluster.create_topic(case.name, num_partitions=2)
+    case.db("CREATE TABLE t (id int PRIMARY KEY, note text)")
+    now = time.time_ns() // 1_000_000
+    # The partition, age, key and note of each record. A record without a note is a tombstone.
+    records = [(0, 1, 1, "new"), (0, 1, 2, None), (0, 9, 3, "old"), (0, 1, 4, "new")]
+    records += [(1, 5, 1, "old"), (1, 5, 2, "old"), (1, 5, 3, "new"), (1, 5000, 4, None)]
+    with case.cluster.producer() as producer:
+        for partition, age, key, note in records:
+            value = note and {"id": key, "note": note}
+            producer.send(case.name, value, key=str(key), partition=partition, timestamp=now - age).result()
+            if not is_one_run and key == 4:
+                case.run(key="id", batch_rows=batch_rows)
+
+    case.run(key="id", batch_rows=batch_rows)
+    assert case.rows() == [(1, "new"), (3, "new"), (4, "new")]
+
+
+def test_a_record_before_the_start_does_not_outdate_later_ones(case: Case) -> None:
+    case.cluster.create_topic(case.name, num_partitions=2)
+    case.db("CREATE TABLE t (id int PRIMARY KEY, note text)")
+    case.send({"id": 1, "note": "skipped"})
+    case.run(key="id", start="latest")
+
+    with case.cluster.producer() as producer:
+        producer.send(case.name, {"id": 1, "note": "written"}, partition=1, timestamp=time.time_ns() // 10**6 - 60_000)
+    case.run(key="id", start="latest")
+    assert case.rows() == [(1, "written")]

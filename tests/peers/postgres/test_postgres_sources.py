@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+import strandline as sl
 from strandline._jobs import service
 from support.captures import Case
 from support.postgres import PASSWORD
@@ -81,11 +82,30 @@ def test_partitioned_table_is_captured_under_its_root_name(case: Case) -> None:
     assert case.rows == {21: {"v": 23, "tier": 7}}
 
 
-def test_capture_reports_child_tables_and_missing_selected_columns(
-    small: Case, caplog: pytest.LogCaptureFixture
-) -> None:
-    assert small.after("CREATE TABLE child () INHERITS (t); INSERT INTO child VALUES (3)", {"t": ["id", "v"]}) == ""
-    assert "omits the rows of child" in caplog.text
+def test_rows_of_child_tables_are_never_omitted_silently(small: Case) -> None:
+    small.db("CREATE TABLE child (PRIMARY KEY (id)) INHERITS (t); INSERT INTO child VALUES (3)")
+    small.db("ALTER TABLE child REPLICA IDENTITY FULL")
+    small.refuses("includes the rows of its child tables child: add them to tables=")
+
+    small.after(tables=["t", "child"])
+    assert small.cluster.sql(f'SELECT id FROM "{small.name}".child').fetchall() == [(3,)]
+    with pytest.raises(sl.JobError, match="would lack the rows of its child tables child"):
+        small.cluster.sql(f'FROM "{small.name}".t')
+    own_rows = small.cluster.sql(f'SELECT id FROM latest."{small.topic}"', value_format="debezium").fetchall()
+    assert sorted(own_rows) == sorted(small.db("SELECT id FROM ONLY t"))
+
+
+def test_a_renamed_enum_value_updates_its_rows(case: Case) -> None:
+    case.db("CREATE TYPE mood AS ENUM ('glad', 'sad'); CREATE DOMAIN moods AS mood[]")
+    case.db.table("t", "id int PRIMARY KEY, v moods")
+    assert case.after("INSERT INTO t VALUES (1, '{glad}'), (2, '{sad}')") == "rr"
+    assert case.after("ALTER TYPE mood ADD VALUE 'calm'") == ""
+    assert case.after("ALTER TYPE mood RENAME VALUE 'glad' TO 'happy'") == "u"
+    assert case.rows == {1: {"v": "{happy}"}, 2: {"v": "{sad}"}}
+
+
+def test_capture_reports_missing_selected_columns(small: Case) -> None:
+    assert small.after(tables={"t": ["id", "v"]}) == ""
     small.db("ALTER TABLE t RENAME v TO w; UPDATE t SET w = 5")
     small.refuses("has no column 'v'", {"t": ["id", "v"]})
     assert small.new() == ""

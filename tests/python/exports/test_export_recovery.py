@@ -2,6 +2,7 @@
 
 import re
 import shutil
+import time
 from pathlib import Path
 from typing import Any
 
@@ -352,9 +353,45 @@ def test_reset_without_clear_does_not_allow_key_change(table: Lake, start: Any, 
     assert table.column() == [1]
 
 
-def test_a_column_renamed_within_a_micro_batch_is_reported(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_column_renamed_within_a_micro_batch_stops_the_export(table: Lake) -> None:
     old = {"n": 1, "city": "Rome"}
     new = {"n": 1, "town": "Rome"}
     table.send([{"op": "c", "before": None, "after": old}, {"op": "u", "before": old, "after": new}], partition=0)
+    failure(table.export(schema=WITH_CITY, key="n", value_format="debezium"), "lack the field 'city', but have town")
+
+    table.run(schema=WITH_CITY | {"town": pa.string()}, key="n", value_format="debezium")
+    assert table.column("town") == ["Rome"]
+
+
+def test_a_dropped_column_is_null(table: Lake, caplog: pytest.LogCaptureFixture) -> None:
+    old = {"n": 1, "city": "Rome"}
+    table.send([{"op": "c", "before": None, "after": old}, {"op": "u", "before": old, "after": {"n": 1}}], partition=0)
     table.run(schema=WITH_CITY, key="n", value_format="debezium")
     assert f"{table.name!r} writes nulls for the field 'city'" in caplog.text
+
+
+def test_a_column_that_was_added_later_does_not_stop_a_backfill(table: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
+    rows = [{"n": 1, "note": "undeclared"}, {"n": 2, "note": "undeclared", "city": "Rome"}]
+    table.send([{"op": "c", "before": None, "after": row} for row in rows], partition=0)
+    assert table.run(schema=WITH_CITY, key="n", value_format="debezium").written == 2
+
+
+@pytest.mark.parametrize("is_one_run", [False, True])
+def test_an_older_record_of_another_partition_never_wins(
+    table: Lake, monkeypatch: pytest.MonkeyPatch, is_one_run: bool
+) -> None:
+    monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
+    now = time.time_ns() // 1_000_000
+    # The partition, age, key and city of each record. A record without a city is a tombstone.
+    records = [(0, 1, 1, "new"), (0, 1, 2, None), (0, 9, 3, "old"), (0, 1, 4, "new")]
+    records += [(1, 5, 1, "old"), (1, 5, 2, "old"), (1, 5, 3, "new"), (1, 5000, 4, None)]
+    with table.cluster.producer() as producer:
+        for partition, age, key, city in records:
+            value = city and {"n": key, "city": city}
+            producer.send(table.topic, value, key={"n": key}, partition=partition, timestamp=now - age).result()
+            if not is_one_run and key == 4:
+                table.run(schema=WITH_CITY, key="n")
+
+    table.run(schema=WITH_CITY, key="n")
+    assert sorted((row["n"], row["city"]) for row in table.rows().to_pylist()) == [(1, "new"), (3, "new"), (4, "new")]
