@@ -83,3 +83,20 @@ def test_timers_that_are_scheduled_before_the_service_starts_are_compacted() -> 
             guide.schedule(producer, guide.Timer("reminder", 0, "orders", "7", "remind"))
         guide.due_timers(cluster)
         assert cluster.admin().describe_configs(topic="timers")["cleanup.policy"].value == "compact"
+
+
+def test_worker_never_deletes_a_timer_that_was_replaced() -> None:
+    guide = recipes.load("delayed-messages")
+    with sl.Cluster(clock="manual") as cluster, cluster.producer() as producer:
+        view = guide.due_timers(cluster)
+        reminders = cluster.create_topic("reminders")
+        for payload in ("replaced", "replacement"):
+            view.run(until="latest")
+            guide.schedule(producer, guide.Timer("reminder", 0, "reminders", "7", payload))
+            producer.flush()
+
+        # The view has only seen the first timer.
+        guide.deliver(cluster, stop_at_end=True)
+        view.run(until="latest")
+        guide.deliver(cluster, stop_at_end=True)
+        assert reminders.to_pyarrow()["value"].to_pylist() == [b"replacement"]
