@@ -171,22 +171,25 @@ def test_query_error_lists_untyped_input_fields(cluster: sl.Cluster) -> None:
 
 
 @pytest.mark.parametrize(
-    ("column", "key", "cells", "count"),
+    ("column", "key", "cells"),
     [
-        ("coalesce(x, 0)", "y", [None, 7, None], 1),
-        ("coalesce(x, 0)", ["y"], [None, 7, None], 0),
-        ("coalesce(x, 0)::BIGINT", "y", [None, 7, None], 0),
-        ("x", "y", [None, "a", None], 0),
-        ("x", ["y"], [{"a": 1}, {"a": 1, "b": 2}, {"a": 1}], 1),
+        ("coalesce(x, 0)", "y", [None, 7, None]),
+        ("coalesce(x, 0)", ["y"], [None, 7, None]),
+        ("coalesce(x, 0)::BIGINT", "y", [None, 7, None]),
+        ("x", "y", [None, "a", None]),
     ],
     ids=str,
 )
-def test_change_in_key_serialization_is_logged(
-    cluster: sl.Cluster, caplog: pytest.LogCaptureFixture, column: str, key: Any, cells: list[Any], count: int
-) -> None:
+def test_equal_keys_are_serialized_equally(cluster: sl.Cluster, column: str, key: Any, cells: list[Any]) -> None:
     run_each(cluster, f"SELECT n, {column} AS y FROM events", cells, key=key)
     keys = cluster.topic("out").to_pyarrow()["key"].to_pylist()
-    assert caplog.text.count("serialized and partitioned differently") == count == (keys[0] != keys[2])
+    assert keys[0] == keys[2]
+
+
+def test_a_new_key_field_stops_the_pipeline(cluster: sl.Cluster) -> None:
+    with pytest.raises(sl.PipelineError, match=r"changed from the fields y, y\.a to the fields y, y\.a, y\.b"):
+        run_each(cluster, "SELECT n, x AS y FROM events", [{"a": 1}, {"a": 1, "b": 2}], key=["y"])
+    assert cluster.topic("out").scan().count() == 1
 
 
 @pytest.mark.parametrize("form", ["avro", "protobuf", "json-schema"])

@@ -59,7 +59,8 @@ def test_query_receives_state_only_for_its_keys_and_reset_clears_it(own: sl.Clus
     counting = own.pipeline("p", count, inputs=inputs, tombstones="gone")
     for users in (["x", "y", None, "", "\\N"], ["x", None, ""], ["y"], ["y", "x", "\\N"]):
         feed(own, *({"user": user, "gone": users == ["y"]} for user in users))
-        counting.run(until="latest")
+        # The batching check would add calls.
+        counting.run(until="latest", check=False)
     assert got == [{}, {"x": 1, None: 1, "": 1}, {"y": 1}, {"x": 2, "\\N": 1}]
     counting.reset(start="latest")
     assert records(own, "p-state-totals") == []
