@@ -91,6 +91,14 @@ class Changelog:
             rows.restore(changes)
         if valid_end < end:
             self._undo_changes(valid_end, end)
+        if self._saved["end"] is None:
+            # The checkpoint is from a release that did not save this offset.
+            self._saved["end"] = self._end_of_last_change(end)
+
+    def _end_of_last_change(self, log_end: int) -> int:
+        scan = self.topic._job_scan(self.first_offset, UncheckedEnds({0: log_end}), partitions=[0], columns=["offset"])
+        last_offsets = (batch["offset"][-1].as_py() for batch in scan.to_batches() if batch.num_rows)
+        return int(max(last_offsets, default=self.first_offset - 1)) + 1
 
     def _check_retained_rows(self, saved: dict[str, Any], log_start: int) -> None:
         """Raise unless the topic still contains the rows that the checkpoint describes."""

@@ -1,11 +1,13 @@
 """After a failover, an `sl.state` matches its input, whichever topics the mirror had copied furthest."""
 
 import itertools
+import json
 
 import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._jobs.log import last_record
 
 TOPICS = ("orders", "p-state", "p-state-totals")
 ADD = (
@@ -14,11 +16,15 @@ ADD = (
 SUBSETS = [subset for size in range(4) for subset in itertools.combinations(TOPICS, size)]
 
 
+def totals(cluster: sl.Cluster) -> sl.Pipeline:
+    inputs = {"orders": "orders", "totals": sl.state(key="user", schema={"user": pa.string(), "n": pa.int64()})}
+    return cluster.pipeline("p", {"totals": ADD}, inputs=inputs)
+
+
 def add(cluster: sl.Cluster, **amounts: int) -> None:
     with cluster.producer() as producer:
         producer.send_table("orders", [{"user": user, "n": amount} for user, amount in amounts.items()])
-    inputs = {"orders": "orders", "totals": sl.state(key="user", schema={"user": pa.string(), "n": pa.int64()})}
-    cluster.pipeline("p", {"totals": ADD}, inputs=inputs).run(until="latest")
+    totals(cluster).run(until="latest")
 
 
 @pytest.mark.parametrize("copied_further", SUBSETS, ids=str)
@@ -36,5 +42,29 @@ def test_totals_equal_the_sums_of_the_surviving_input(copied_further: tuple[str,
         # The next run loads the state from its changelog.
         add(new, ada=1000)
 
-        totals = new.sql('SELECT user, n FROM latest."p-state-totals" ORDER BY 1').fetchall()
-        assert totals == new.sql("SELECT user, sum(n) FROM orders GROUP BY 1 ORDER BY 1").fetchall()
+        stored = new.sql('SELECT user, n FROM latest."p-state-totals" ORDER BY 1').fetchall()
+        assert stored == new.sql("SELECT user, sum(n) FROM orders GROUP BY 1 ORDER BY 1").fetchall()
+
+
+@pytest.mark.parametrize("has_run_since", [False, True])
+def test_checkpoint_without_changelog_ends_needs_one_run_before_a_failover(has_run_since: bool) -> None:
+    with sl.Cluster() as old, sl.Cluster() as new:
+        add(old, ada=1)
+        checkpoint = last_record(old.topic("p-state"))
+        del checkpoint["changelogs"]["p-state-totals"]["end"]
+        with old.producer() as producer:
+            # A checkpoint without positions, as after a reset, hides the earlier ones.
+            for record in ({"format": checkpoint["format"]}, checkpoint):
+                producer.send("p-state", json.dumps(record), key="p")
+        if has_run_since:
+            totals(old).run(until="latest")
+        new.mirror(old).run(until="latest")
+        new.mirror(old).failover()
+
+        if has_run_since:
+            with pytest.warns(UserWarning, match="continues after a failover"):
+                add(new, ada=2)
+            assert new.sql('SELECT n FROM latest."p-state-totals"').fetchall() == [(3,)]
+        else:
+            with pytest.raises(sl.PipelineError, match=r"none of its checkpoints matches.*call reset"):
+                add(new, ada=2)
