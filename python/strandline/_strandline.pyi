@@ -323,6 +323,8 @@ class _Convert:
     @staticmethod
     def duration(name: str, value: object) -> float: ...
     @staticmethod
+    def timestamp(value: object) -> int: ...
+    @staticmethod
     def size(name: str, value: object) -> int: ...
     @staticmethod
     def path(name: str, value: object) -> str: ...
@@ -439,7 +441,7 @@ class _Connected:
         value_format: ValueReading = "auto",
         schema: ReadSchema | None = None,
         key_schema: ReadSchema | None = None,
-        parse_dates: bool | Sequence[str] = False,
+        parse_dates: bool | Sequence[str] = True,
         errors: Literal["raise", "null", "column"] = "raise",
         **tables: Any,
     ) -> duckdb.DuckDBPyRelation:
@@ -480,15 +482,14 @@ class _Connected:
             definition decodes values that have no schema ID.
         key_schema : generated Protobuf class, str or dict, optional
             The Protobuf or Avro definition of keys that have no schema ID.
-        parse_dates : bool or list of str, default False
-            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
-            compared with strings lexicographically, which emits a warning.
+        parse_dates : bool or list of str, default True
+            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         errors : {"raise", "null", "column"}, default "raise"
             Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
         **tables : Scan, Topic, DataFrame or pyarrow.Table
-            Additional tables, available in the query under their keyword names. A `Scan` keeps its own read
-            options.
+            Additional tables, available in the query under their keyword names. A `Scan` keeps the read
+            options that you passed to it.
 
         Returns
         -------
@@ -796,7 +797,7 @@ class _Connected:
         key_format: KeyReading = "auto",
         schema: ReadSchema | None = None,
         key_schema: ReadSchema | None = None,
-        parse_dates: bool | Sequence[str] = False,
+        parse_dates: bool | Sequence[str] | None = None,
         errors: Literal["raise", "null", "column"] = "raise",
         value_format: ValueFormat = "json",
         **tables: Any,
@@ -837,7 +838,7 @@ class _Connected:
             A Protobuf or Avro definition decodes values that have no schema ID.
         key_schema : generated Protobuf class, str or dict, optional
             The Protobuf or Avro definition of keys that have no schema ID.
-        parse_dates : bool or list of str, default False
+        parse_dates : bool or list of str, default True
             Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
         errors : {"raise", "null", "column"}, default "raise"
             How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
@@ -5463,8 +5464,8 @@ class _Scannable:
             dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
             If a requested field is not in the records sampled for schema inference, all records are
             searched for it. `"header:NAME"` selects the last header with that name as text, and
-            `"header_bytes:NAME"` selects it as bytes. If a field has the name of a default column, select
-            `"value.NAME"` or `"record:NAME"`.
+            `"header_bytes:NAME"` selects it as bytes. A name such as `"timestamp"` means the field if there
+            is one. `"record:timestamp"` always means the record column.
         headers : bool, default True
             Include the `headers` column. Disable this for operations that do not support list columns, such
             as CSV export or `drop_duplicates` in pandas.
@@ -5477,8 +5478,8 @@ class _Scannable:
             - `"binary"` or `"text"`: raw bytes or UTF-8 strings.
             - `"int16"`, `"int32"`, `"int64"`, `"float32"` or `"float64"`: big-endian numbers, as written by
               Kafka's serializers.
-            - `"json"`: one column per field. A field with the same name as a default column gets a prefix,
-              as in `value.timestamp`. Integers keep full precision, and fields of mixed types become
+            - `"json"`: one column per field. A default column with the same name as a field gets a prefix,
+              as in `record:timestamp`. Integers keep full precision, and fields of mixed types become
               strings.
             - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
               the schema registry. Produces one column per field, across all schema versions.
@@ -5941,15 +5942,14 @@ class DataDir:
             definition decodes values that have no schema ID.
         key_schema : generated Protobuf class, str or dict, optional
             The Protobuf or Avro definition of keys that have no schema ID.
-        parse_dates : bool or list of str, default False
-            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
-            compared with strings lexicographically, which emits a warning.
+        parse_dates : bool or list of str, default True
+            Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             A list, such as `["at", "meta.seen"]`, selects the fields to parse.
         errors : {"raise", "null", "column"}, default "raise"
             Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
         **tables : Scan, Topic, DataFrame or pyarrow.Table
-            Additional tables, available in the query under their keyword names. A `Scan` keeps its own read
-            options.
+            Additional tables, available in the query under their keyword names. A `Scan` keeps the read
+            options that you passed to it.
 
         Returns
         -------
@@ -7559,8 +7559,10 @@ class NativeScan:
         """Return the same scan with only these of its rows: for each partition their offsets, as int64 in little-endian."""
     def with_headers(self, names: Sequence[str]) -> NativeScan:
         """Return the same scan with a column for each of these names that selects a header, such as `header:trace-id`."""
-    def renamed(self, names: dict[str, str]) -> NativeScan:
-        """Return the same scan with some columns renamed. `names` maps old names to new names."""
+    def renamed(self, names: Sequence[tuple[str, str]], ignores_case: bool = False) -> NativeScan:
+        """Return the same scan with other column names. Each pair is a new name and the column that it refers to. With
+        `ignores_case`, a later field such as `Offset` also takes over the record column `offset`.
+        """
     def has_json_lists(self) -> bool:
         """Return whether any sampled value contains several JSON objects, as lines or as an array."""
     def over(self, records: NativeScan, more: Sequence[tuple[str, str]]) -> NativeScan:
@@ -7600,8 +7602,10 @@ class NativeScan:
         """Return "json" or "schema" for a reader that needs fields, from a sample or from all records; `None` if no value has
         one of these formats.
         """
-    def unparsed_dates(self) -> list[list[str]]:
-        """Return the path of each column, or field within one, that is text and that `parse_dates` would make a time."""
+    def parsing_dates(self) -> NativeScan:
+        """Return the same scan with `parse_dates=True`, unless it was created with that argument."""
+    def widened_to_topic(self) -> NativeScan:
+        """Return the same scan with the fields of all records in its topic; this reads them."""
     def mostly_with_keys(self, keys: Keys) -> NativeScan:
         """Return a scan that has all rows with these keys, and decodes as few others as it can."""
     def mostly_before(self, timestamp: int) -> NativeScan:

@@ -107,6 +107,22 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
     return _with_nanos(times, nanos) if pc.max(nanos).as_py() else times
 
 
+def is_local(texts: Any) -> Any:
+    """Return whether each string is an ISO 8601 date or time without an offset."""
+    return pc.match_substring_regex(texts.cast(pa.large_string()), r"^(\d{4}-\d\d-\d\d|\d{8}[Tt ])[Tt ]?[\d:.,]*\s*$")
+
+
+def in_zone(times: Any, zone: str, texts: Any = None) -> Any:
+    """Interpret naive times in a zone. If they were parsed from `texts`, those with an offset stay unchanged.
+
+    A local time that occurs twice means its first occurrence.
+    """
+    unit = times.type.unit if pa.types.is_timestamp(times.type) else "ms"
+    instants = pc.assume_timezone(times.cast(pa.timestamp(unit)), zone, ambiguous="earliest", nonexistent="latest")
+    instants = instants.cast(pa.timestamp(unit, "UTC"))
+    return instants if texts is None else pc.if_else(is_local(texts), instants, times)
+
+
 def _narrowed(times: Any) -> Any:
     """Convert timestamps to microseconds, unless that would change one of them."""
     with suppress(pa.ArrowInvalid):

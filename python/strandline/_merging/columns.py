@@ -50,13 +50,9 @@ def by_partition(
 
 
 def _time_column(topic: str, names: list[str], time: str) -> str:
-    if time == "timestamp" and "value.timestamp" in names:
-        advice = 'pass time="value.timestamp" for the field, or time="record:timestamp" for the record\'s own timestamp'
-        raise ValueError(f"time is ambiguous, because the records of {topic!r} have a field named timestamp: {advice}")
-
-    # The prefix "value." is optional for a field whose name no record column has.
-    for name in (time, "timestamp" if time == "record:timestamp" else time.removeprefix("value.")):
-        if name in names and not (name == "timestamp" and time == "value.timestamp"):
+    # A record column has the prefix "record:" only next to a field with its name.
+    for name in (time, time.removeprefix("record:").removeprefix("value.")):
+        if name in names:
             return name
     advice = "decode the values with value_format=, or give the time column this name with the stream's columns="
     raise ValueError(f"time is {time!r}, but the stream of {topic!r} has the columns {', '.join(names)}: {advice}")

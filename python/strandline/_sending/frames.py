@@ -51,6 +51,7 @@ if TYPE_CHECKING:
 _CELLS = "strandline.cells"
 OBJECT_METADATA = {_CELLS: "objects"}
 _MAY_BE_TEXT = "objects or text"
+_RECORD_PARTS = ("partition", "offset", "timestamp", "key", "headers")
 _DICT_METADATA = {"strandline.dicts": ""}
 
 
@@ -210,6 +211,18 @@ class _Columns:
 def checked(data: object) -> object:
     """Give a scan column types that cover all its values, as for a query. Return other tables unchanged."""
     return reading.Exported(reading.for_queries(data._native), views=True) if isinstance(data, Scan) else data
+
+
+def record_columns(data: object) -> tuple[list[str], str | None]:
+    """Return the record columns of a scan, and the name of its undecoded value if that is the only other column."""
+    if not isinstance(data, Scan | reading.Exported):
+        return [], None
+    contents = dict((data._native if isinstance(data, Scan) else data.scan).columns)
+    names = [name for name in contents if name.removeprefix("record:") == contents[name] in _RECORD_PARTS]
+    others = [name for name in contents if name not in names]
+    if not others:
+        return [], None
+    return names, others[0] if names and [contents[name] for name in others] == ["value"] else None
 
 
 def exported(

@@ -1,15 +1,18 @@
-"""Errors for queries that compare times as strings, and hints for missing-column and type errors."""
+"""Hints for missing-column and type errors."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
+from strandline._base.optional import needs
 from strandline._sql import syntax
 from strandline._sql.query_columns import HEADER_PREFIXES
+from strandline.scan import _reading as reading
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterable, Iterator, Mapping
+
+    import pyarrow as pa
 
     from strandline._strandline import NativeScan
 
@@ -25,162 +28,25 @@ _WITHOUT_FIELDS = {
     'pass value_format="json" and errors="null" to read those values as nulls',
 }
 _JSON_LISTS = "has records with several JSON objects, as lines or an array"
-_COMPARING = ("=", "==", "!=", "<>", "<", "<=", ">", ">=")
-_SELECTING = ("select", "from", "with")
-# A lowercase column name, optionally preceded by its table or followed by nested fields.
-Name = syntax.Name
-# The token positions of the subqueries that enclose a token.
-_Scope = tuple[int, ...]
 
 
-def reject_times_as_text(duckdb: Any, query: str, params: Any, scans: Iterable[NativeScan]) -> None:
-    """Raise if the query compares a column that stores times as strings with a string literal."""
-    values = params.values() if isinstance(params, Mapping) else params or ()
-    compared = compared_with_text(duckdb, query, any(isinstance(value, str) for value in values))
-    for scan in scans:
-        for column in unparsed_dates(scan, compared):
-            raise ValueError(compared_as_text(column, scan.topic))
-
-
-class _Alias(NamedTuple):
-    """A name that a query introduces with AS."""
-
-    name: str
-    # `None` if the alias stands for an expression other than a column.
-    column: Name | None
-    scope: _Scope
-
-
-def compared_with_text(duckdb: Any, query: str, has_text_params: bool = False) -> set[Name]:
-    """Return the columns that a query compares with a string literal, including through an alias, `min` or `max`.
-
-    This works on tokens, because statements such as COPY have no syntax tree.
-    """
-    terms = _terms(duckdb, query, has_text_params)
-    compared: list[tuple[Name, _Scope]] = []
-    aliases: list[_Alias] = []
-
-    for index, (term, scope) in enumerate(terms):
-        # A term is a name (a tuple of words) or a symbol, with "'" for a string literal. `before` lists the nearest
-        # first.
-        before = [neighbor for neighbor, _ in terms[max(0, index - 2) : index]][::-1]
-        after = [neighbor for neighbor, _ in terms[index + 1 : index + 5] if neighbor != ("not",)]
-        match term, before, after:
-            case ("as",), [source, *outer], [(alias,), *_]:
-                is_column = isinstance(source, tuple) and outer != ["::"] and source != ("end",)
-                aliases.append(_Alias(alias, (*source,) if is_column else None, scope))
-            # An alias without AS.
-            case (alias,), [tuple() as source, ("select" | "distinct",) | ","], ["," | ("from",), *_] if source != (
-                "distinct",
-            ):
-                aliases.append(_Alias(alias, (*source,), scope))
-            # A type name or an operand of a cast is not compared as text.
-            case _, ["::", *_], _:
-                pass
-            case _, _, ["::", *_]:
-                pass
-            case tuple(), [operator, "'"], _ if operator in _COMPARING:
-                compared.append(((*term,), scope))
-            case tuple(), _, [operator, "'", *rest] if operator in (*_COMPARING, ("between",)) and rest[:1] != ["::"]:
-                compared.append(((*term,), scope))
-            case tuple(), _, [("in",), "(", "'", *_]:
-                compared.append(((*term,), scope))
-
-    columns: set[Name] = set()
-    for name, scope in compared:
-        columns.update(_sources(name, scope, aliases))
-    return columns
-
-
-def _sources(name: Name, scope: _Scope, aliases: list[_Alias]) -> Iterator[Name]:
-    """Yield the columns that a name may refer to. An alias in another subquery shadows the column of the same name."""
-    matching = [alias for alias in aliases if alias.name == name[-1]]
-    if all(scope[: len(alias_scope)] == alias_scope for _, _, alias_scope in matching):
-        yield name
-    others = [alias for alias in aliases if alias.name != name[-1]]
-    for _, source, alias_scope in matching:
-        if source is not None:
-            yield from _sources(source, alias_scope, others)
-
-
-def _terms(duckdb: Any, query: str, has_text_params: bool) -> list[tuple[Name | str, _Scope]]:
-    """Return a query's names and symbols with their subquery scopes. `min(day)` and `max(day)` reduce to `day`."""
-    terms: list[tuple[Name | str, _Scope]] = []
-    tokens = [*syntax.tokens(duckdb, query)]
-
-    # The position of each open parenthesis, or `None` if it does not start a subquery.
-    open_parentheses: list[int | None] = []
-    for index, token in enumerate(tokens):
-        scope = tuple(position for position in open_parentheses if position is not None)
-        word = token.text.lower()
-        match [term for term, _ in terms[-3:]]:
-            # Extend a dotted name.
-            case [*_, tuple() as name, "."] if token.is_word:
-                terms[-2:] = [((*name, word), scope)]
-            case [("min" | "max",), "(", tuple() as name] if word == ")":
-                terms[-3:] = [(name, scope)]
-            case _ if index > 0 and tokens[index - 1].text == "$" and not tokens[index - 1].is_word:
-                # This is the name or the number of a parameter.
-                pass
-            case _ if token.is_word:
-                terms.append(((word,), scope))
-            case _:
-                # A parameter counts as a string literal if any parameter is text.
-                terms.append(("'" if has_text_params and word in ("?", "$") else word, scope))
-
-        if word == "(" and not token.is_word:
-            is_subquery = index + 1 < len(tokens) and tokens[index + 1].text.lower() in _SELECTING
-            open_parentheses.append(index if is_subquery else None)
-        elif word == ")" and not token.is_word and open_parentheses:
-            open_parentheses.pop()
-    return terms
-
-
-def is_used_without_cast(duckdb: Any, query: str, path: Name) -> bool:
-    """Return whether a query names a column, or a field within one, and never casts it."""
-    lowered = tuple(part.lower() for part in path)
-    # A query can also reach a field through the struct or list that contains it.
-    prefixes = [lowered[:length] for length in range(1, len(lowered) + 1)]
-    terms: list[Name | str] = ["", "", *(term for term, _ in _terms(duckdb, query, has_text_params=False)), ""]
-
-    is_used = False
-    for index, term in enumerate(terms):
-        if not isinstance(term, tuple) or not any(term[-len(prefix) :] == prefix for prefix in prefixes):
-            continue
-        if terms[index + 1] == "::" or terms[index - 2 : index] in ([("cast",), "("], [("try_cast",), "("]):
-            return False
-        is_used = True
-    return is_used
-
-
-def unparsed_dates(scan: NativeScan, names: Iterable[Name]) -> list[str]:
-    """Return the scan's columns that match one of these names and contain unparsed ISO 8601 strings."""
-    known = {column.lower() for column, content in scan.columns if content in ("field", "path")}
-    candidates = [name for name in names if not known.isdisjoint(name)]
-    if not candidates:
-        return []
-
-    columns = []
-    for path in scan.unparsed_dates():
-        lowered = tuple(part.lower() for part in path)
-        if any(name[-len(path) :] == lowered for name in candidates):
-            columns.append(".".join(path))
-    return columns
-
-
-def compared_as_text(column: str, topic: str) -> str:
-    """Return the error message for a column of time strings that a query compares with a string."""
-    spelling = f'"{column}"' if column.startswith("value.") else column
+def parsed_as_time(column: str, source: str) -> str:
+    """Return the hint for a column that was parsed as a date or a timestamp, which string functions reject."""
     return (
-        f"{column} of topic {topic} stores times as text, so the query would compare them as strings: "
-        f"read the topic with parse_dates=True (--parse-dates on the command line), or write {spelling}::VARCHAR to "
-        "compare strings"
+        f"{column} of {source} was parsed as a date or timestamp. To use it as text, cast it to VARCHAR, or keep "
+        "its original text with parse_dates=False (--no-parse-dates on the command line)"
+    )
+
+
+def became_field(topic: str, field: str) -> str:
+    """Return the error message for a job in which a new field would take over the name of a record column."""
+    return (
+        f"{field.lower()} has meant the record column of {topic} so far, but a value now has a field with that name: "
+        f'write "record:{field.lower()}" for the record column or "value.{field}" for the field, or call reset()'
     )
 
 
 def for_binding(
-    duckdb: Any,
-    query: str,
     read: syntax.Reads,
     scans: list[NativeScan],
     auto_format_scans: list[NativeScan],
@@ -190,8 +56,8 @@ def for_binding(
 
     `auto_format_scans` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
-    names = [term for term, _ in _terms(duckdb, query, has_text_params=False) if isinstance(term, tuple)]
-    unknown = _unknown_columns(read, scans)
+    names = {name for parts in _column_references(read) for name in parts}
+    unknown = unknown_columns(read, scans)
     unknown_headers = [parts for parts in unknown if any(part.startswith(HEADER_PREFIXES) for part in parts)]
     if unknown_headers:
         yield _HEADER_COLUMNS
@@ -211,8 +77,10 @@ def for_binding(
             yield f"Topic {scan.topic} has a list of objects in its value column: {_unnest_advice(scan)}"
         if value_format == "json" and fields == {"schema", "payload"}:
             yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
-        for column in unparsed_dates(scan, names):
-            yield f"{column} of topic {scan.topic} stores times as text: pass parse_dates=True to convert them"
+        if value_format == "json" and scan.is_inferred and not unknown:
+            for path, field in _nested(field for field in reading.schema(scan) if field.name in fields):
+                if field.name.lower() in names and needs("pyarrow", "sql").types.is_temporal(field.type):
+                    yield parsed_as_time(path, f"topic {scan.topic}")
 
     flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]
     has_fields = any(content == "field" for scan in flat_scans for _, content in scan.columns)
@@ -224,14 +92,23 @@ def _unnest_advice(scan: NativeScan) -> str:
     return f'read FROM (SELECT unnest(value, max_depth := 2) FROM "{scan.topic}") to get one row per object'
 
 
-def _unknown_columns(read: syntax.Reads, scans: list[NativeScan]) -> list[set[str]]:
-    """Return the lowercase parts of each name in a query that is neither a column of these scans nor an alias."""
-    known = {column.lower() for scan in scans for column, _ in scan.columns}
-    named = []
+def _nested(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[tuple[str, pa.Field]]:
+    """Yield each field with its path, including nested fields."""
+    for field in fields:
+        yield prefix + field.name, field
+        yield from _nested(map(field.type.field, range(field.type.num_fields)), f"{prefix}{field.name}.")
+
+
+def _column_references(read: syntax.Reads) -> Iterator[list[str]]:
+    """Yield the lowercase parts of each column name in a query."""
     for node in syntax.nodes(read.trees):
-        if "class" in node:
-            known.add(node["alias"].lower())
         if node.get("class") == "COLUMN_REF":
-            named.append({part.lower() for part in node["column_names"]})
-        named += [{column.lower()} for column in node.get("using_columns", ())]
-    return [parts for parts in named if known.isdisjoint(parts)]
+            yield [part.lower() for part in node["column_names"]]
+        yield from ([column.lower()] for column in node.get("using_columns", ()))
+
+
+def unknown_columns(read: syntax.Reads, scans: Iterable[NativeScan]) -> list[list[str]]:
+    """Return the lowercase parts of each name in a query that is neither a field of these scans nor an alias."""
+    known = {field.name.lower() for scan in scans for _, field in _nested(reading.schema(scan))}
+    known.update(node["alias"].lower() for node in syntax.nodes(read.trees) if "class" in node)
+    return [parts for parts in _column_references(read) if parts[-1] not in known]

@@ -141,9 +141,8 @@ def reject_hidden_view(client: Readable, scan: NativeScan, known: Collection[str
         if "compact" not in (topic.configs()["cleanup.policy"].value or ""):
             return
     schema = topic.scan(key_format="auto", value_format="auto").schema
-    key_type = schema.field("key").type
-    fields = {name.removeprefix("value.") for name in schema.names}
-    if not all(key_type.field(index).name in fields for index in range(key_type.num_fields)):
+    key_type = schema.field("record:key" if "record:key" in schema.names else "key").type
+    if not all(key_type.field(index).name in schema.names for index in range(key_type.num_fields)):
         return
 
     name = topic.name if topic.name.isidentifier() else quoted(topic.name)

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import datetime as dt
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex
+from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex, cast
 
+from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._sql import hints, job_tables, names, query_columns, stale, syntax
 from strandline._sql.pushdown import Pushdown
@@ -49,6 +51,7 @@ def sql(
     """Return a query's relation. `keywords` holds options and tables. The caller reads at most `limit` rows."""
     options, keyword_tables = options_and_tables(keywords or {})
     params = options.pop("params", None)
+    check_params(params)
     # In older DuckDB versions, a relation does not keep its connection open.
     duckdb = needs("duckdb", "sql", refuses_older=True)
     needs("pyarrow.dataset", "sql")
@@ -83,31 +86,46 @@ def sql(
                     if is_topic
                     else query_columns.headers_of_given_scan(key, resolved, read, referenced_columns)
                 )
-                tables[key] = _with_query_columns(table, referenced_columns, headers, references[key])
+                scan = (
+                    table._native if is_topic or options.get("parse_dates") is False else table._native.parsing_dates()
+                )
+                tables[key] = Scan(query_columns.spelled(query_columns.with_headers(scan, headers), references[key]))
         for key, job_table in resolved.job_tables.items():
             tables[key] = job_tables.relation(connection, client, job_table, read.columns)
 
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
-        hints.reject_times_as_text(duckdb, query, params, scans.values())
+
+        def bind(scans: dict[Name, NativeScan], columns: frozenset[str] | None, *, is_narrowed: bool = False) -> Any:
+            for name, table in tables.items():
+                rows = table
+                if name in scans:
+                    rows = _for_duckdb(scans[name], columns, referenced_columns, references[name], is_narrowed)
+                connection.register(names.own_name(name), rows)
+                names.publish(connection, name, tables)
+            return connection.sql(query) if params is None else connection.sql(query, params=params)
 
         pushdown = Pushdown(duckdb, connection, read, params, limit)
         narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
         # First try with only the columns and offsets that the query needs.
         if read.columns is not None or narrowed != scans:
-            with suppress(duckdb.BinderException):
-                narrowed_tables = {name: Scan(scan) for name, scan in narrowed.items()}
-                return _relation(
-                    connection, query, tables | narrowed_tables, read.columns, referenced_columns, references, params
-                )
+            with suppress(duckdb.BinderException, _NameChanged):
+                return bind(narrowed, read.columns, is_narrowed=True)
 
         try:
-            # A rare field may be missing from the sample. Retry with all columns, so that the error for a misspelled
-            # name suggests a match.
-            all_columns = None
-            return _relation(connection, query, tables, all_columns, referenced_columns, references, params)
+            # A statement such as COPY has no syntax tree that could show an unknown name.
+            is_opaque = not read.is_exact and len(connection.extract_statements(query)) == 1
+            if is_opaque or hints.unknown_columns(read, scans.values()):
+                with suppress(duckdb.BinderException):
+                    return bind(scans, None)
+                # The sample may have missed a rare field, and the scanned range may lack an optional one.
+                for name, scan in scans.items():
+                    if reading.accepts_new_fields(scan):
+                        scans[name] = query_columns.spelled(scan.widened_to_topic(), references[name])
+            # Bind all columns, so that the error for a misspelled name suggests a match.
+            return bind(scans, None)
         except duckdb.BinderException as error:
             auto_scans = [scans[name] for name in topics if options.get("value_format", "auto") == "auto"]
-            advice = dict.fromkeys(hints.for_binding(duckdb, query, read, list(scans.values()), auto_scans, options))
+            advice = dict.fromkeys(hints.for_binding(read, list(scans.values()), auto_scans, options))
             if advice:
                 raise duckdb.BinderException("\n".join([str(error), *advice])) from None
             raise
@@ -115,6 +133,19 @@ def sql(
             if not read.is_exact:
                 names.check_missing_table(duckdb, connection, client, query, read.tables, known_topics)
             raise
+
+
+def check_params(params: object) -> None:
+    """Reject a naive datetime wherever `start=` does, because DuckDB would read it as UTC."""
+    if isinstance(params, dt.datetime) and params.tzinfo is None and params == params:  # noqa: PLR0124  # skips NaT
+        convert.timestamp(params)
+    elif isinstance(params, Mapping | list | tuple):
+        for value in params.values() if isinstance(params, Mapping) else params:
+            check_params(value)
+
+
+class _NameChanged(Exception):
+    """A field outside the sample took over a record column's name, so filters on that name cannot be pushed down."""
 
 
 class _ParsedQuery(NamedTuple):
@@ -196,7 +227,7 @@ def _scans(
     topics: dict[Name, names.TopicTable], start: Any, end: Any, options: dict[str, Any] | None = None
 ) -> dict[Name, Scan]:
     """Return a scan for each name, with these `ReadOptions`. All end offsets are fixed before any record is read."""
-    options = {"key_format": "auto", "value_format": "auto", **(options or {})}
+    options = {"key_format": "auto", "value_format": "auto", "parse_dates": True, **(options or {})}
     partitions = options.pop("partitions", None)
     full_scans = {name: topic.scan(partitions=partitions)._native for name, (topic, *_) in topics.items()}
 
@@ -223,58 +254,29 @@ def _scans(
                 has_end=has_end,
                 skips_keyless=latest.tolerates_errors(options),
             )
-        scans[name] = latest.shaped(topic, records, **options)
+        scans[name] = topic.scan(cast("Any", records), **options)
     return scans
 
 
-def _relation(
-    connection: Any,
-    query: str,
-    tables: dict[Name, Any],
+def _for_duckdb(
+    scan: NativeScan,
     columns: frozenset[str] | None,
     referenced: Collection[str],
-    references: Mapping[Name, syntax.TableReferences],
-    params: Any,
-) -> Any:
-    for name, table in tables.items():
-        rows = _for_duckdb(table._native, columns, referenced, references[name]) if isinstance(table, Scan) else table
-        connection.register(names.own_name(name), rows)
-        names.publish(connection, name, tables)
-    return connection.sql(query) if params is None else connection.sql(query, params=params)
-
-
-def _with_query_columns(
-    table: Scan, referenced: Collection[str], headers: Collection[str], references: syntax.TableReferences
-) -> Scan:
-    """Add the headers that a query selects, and prefix the fields that record columns would hide."""
-    scan = query_columns.with_headers(table._native, headers)
-    if new_names := query_columns.prefixes(scan, referenced):
-        scan = scan.renamed(new_names)
-    return Scan(query_columns.disambiguated(scan, references))
-
-
-def _for_duckdb(
-    scan: NativeScan, columns: frozenset[str] | None, referenced: Collection[str], references: syntax.TableReferences
+    references: syntax.TableReferences,
+    is_narrowed: bool,
 ) -> Any:
     """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
     from strandline.scan._dataset import DuckDataset
 
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
-    rare_fields = query_columns.RareFields(scan, references)
-    final_check = None
-    if rare_fields.is_possible and not reading.is_checked_in_advance(scan):
-        # Search a large scan last, so that a query with a LIMIT can still finish early.
-        final_check = rare_fields.search
-    elif needed is not scan:
-        rare_fields.search(scan)
-
     scan, table = reading.held_for_queries(needed)
+
     # Reading all records may have revealed more fields.
-    query_columns.reject_ambiguous(scan, references)
-    # A tracked scan is one whose reads determine what a `with` block commits.
-    if (new_names := query_columns.prefixes(scan, referenced)) and not scan.is_tracked:
-        scan = scan.renamed(new_names)
-        if isinstance(table, needs("pyarrow", "sql").Table):
-            table = table.rename_columns([name for name, _ in scan.columns])
+    respelled = query_columns.spelled(scan, references)
+    if is_narrowed and not {*needed.columns} <= {*respelled.columns}:
+        raise _NameChanged
+    if respelled.columns != scan.columns:
+        scan, table = reading.held_for_queries(respelled)
+
     query_columns.reject_other_case(scan, referenced)
-    return DuckDataset(scan, final_check) if table is None else table
+    return DuckDataset(scan) if table is None else table

@@ -1,17 +1,15 @@
-"""The columns of a topic that depend on the query: headers, and fields that DuckDB confuses with record columns."""
+"""The columns of a topic that depend on the query: headers, and the spellings of fields and record columns."""
 
 from __future__ import annotations
 
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql import syntax
-from strandline.errors import InvalidRecordError
 from strandline.scan import _reading as reading
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Collection
 
     from strandline._sql.names import Tables
     from strandline._strandline import NativeScan
@@ -82,100 +80,52 @@ def _qualified_columns(table: syntax.Name, read: syntax.Reads) -> set[str]:
     return columns
 
 
-def shadowed_fields(scan: NativeScan) -> dict[str, str]:
-    """Map each field whose name differs only in case from a record column to the name `value.FIELD`."""
-    taken = {name for name, _ in scan.columns}
-    record_columns = {name.lower() for name, content in scan.columns if content not in ("field", "path")}
+def spellings(
+    columns: Collection[str],
+    record_columns: Collection[str],
+    referenced: Collection[str],
+    record_first: Collection[str],
+) -> dict[str, str]:
+    """Map each name under which a query sees a column to that column. `referenced` holds the query's lowercase names.
 
-    prefixed = {}
-    for name, content in scan.columns:
-        if content == "field" and name.lower() in record_columns and f"value.{name}" not in taken:
-            prefixed[name] = f"value.{name}"
-    return prefixed
-
-
-def requested_prefixes(scan: NativeScan, referenced: Collection[str]) -> dict[str, str]:
-    """Return the `shadowed_fields` that the query refers to by their prefixed name."""
-    lowered = {name.lower() for name in referenced}
-    return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if prefixed.lower() in lowered}
-
-
-def prefixes(scan: NativeScan, referenced: Collection[str]) -> dict[str, str]:
-    """Return the `shadowed_fields`, except those that the query refers to by DuckDB's own name, `FIELD_1`."""
-    lowered = {name.lower() for name in referenced}
-    return {name: prefixed for name, prefixed in shadowed_fields(scan).items() if f"{name.lower()}_1" not in lowered}
-
-
-def ambiguity(topic: str, fields: Collection[str], references: syntax.TableReferences) -> str | None:
-    """Return an error message if a query uses a name that is both a record column and one of these fields.
-
-    A query that also spells out one of the two meanings is not ambiguous.
+    A bare name means the field, in any case, unless it is in `record_first`. `value.NAME` and `record:NAME` replace the
+    bare name if the query uses only them.
     """
-    for field in fields:
-        column = field.lower()
-        if column in references.columns and references.columns.isdisjoint([f"value.{column}", f"record:{column}"]):
-            return (
-                f"{field} is ambiguous, because the records of topic {topic} also have a field with that name: write "
-                f'"value.{field}" for the field, or "record:{column}" for the record\'s own {column}'
-            )
-    return None
-
-
-def record_names(references: syntax.TableReferences) -> dict[str, str]:
-    """Map the record columns that a query must see as `record:NAME` to that name."""
+    fields = {name.lower() for name in columns if name not in record_columns}
     names = {}
-    for column in RECORD_COLUMNS:
-        # In WHERE and GROUP BY, the record column would take precedence over `"value.NAME" AS NAME`.
-        hides_alias = column in references.aliases and f"value.{column}" in references.columns
-        if hides_alias or f"record:{column}" in references.columns:
-            names[column] = f"record:{column}"
+    for name in columns:
+        if name in record_columns:
+            bare = name.removeprefix("record:")
+            prefixed = f"record:{bare}"
+            owns_name = bare in record_first or (name == bare and bare not in fields)
+        else:
+            bare = name
+            prefixed = f"value.{name}"
+            owns_name = name.lower() not in record_first
+
+        is_requested = prefixed.lower() in referenced and prefixed not in columns
+        if owns_name and (not is_requested or bare.lower() in referenced):
+            names[bare] = name
+        if is_requested or not owns_name:
+            names[prefixed] = name
     return names
 
 
-def _record_columns(scan: NativeScan) -> set[str]:
-    return {name for name, content in scan.columns if name in RECORD_COLUMNS and content not in ("field", "path")}
+def record_first_names(references: syntax.TableReferences) -> list[str]:
+    """Return the bare names that mean the record column in a job that an earlier release started."""
+    names = []
+    for name in RECORD_COLUMNS:
+        if name not in (references.aliases if f"value.{name}" in references.columns else references.columns):
+            names.append(name)
+    return names
 
 
-def reject_ambiguous(scan: NativeScan, references: syntax.TableReferences) -> None:
-    """Raise if a query uses a name that is both a record column and a field of this scan."""
-    fields = [name.removeprefix("value.") for name, content in scan.columns if content == "field"]
-    _reject_fields(scan.topic, fields, _record_columns(scan), references)
-
-
-def _reject_fields(
-    topic: str, fields: Iterable[str], record_columns: Collection[str], references: syntax.TableReferences
-) -> None:
-    shadowed = [field for field in fields if field.lower() in record_columns]
-    if (problem := ambiguity(topic, shadowed, references)) is not None:
-        raise ValueError(problem)
-
-
-class RareFields:
-    """Finds an ambiguous name whose field was missing from the sample that a scan's columns were inferred from."""
-
-    def __init__(self, scan: NativeScan, references: syntax.TableReferences) -> None:
-        """Prepare the check. `scan` must still have all of its columns."""
-        self._topic = scan.topic
-        self._references = references
-        self._is_change_log = scan.formats[1] == "debezium"
-        # The record columns that the query names without choosing a meaning.
-        self._bare_columns = [name for name in _record_columns(scan) if ambiguity(scan.topic, [name], references)]
-        self.is_possible = bool(self._bare_columns) and reading.accepts_new_fields(scan)
-
-    def search(self, scan: NativeScan) -> None:
-        """Check the field names of all records in a scan, without decoding any field."""
-        if not self.is_possible:
-            return
-
-        reader = scan.untracked().select(self._bare_columns).continued().batches(views=True)
-        reader.keep_quiet()
-        # A malformed value is an error only if the query reads its fields.
-        with suppress(InvalidRecordError):
-            for _ in reader:
-                fields = reader.left_out
-                if self._is_change_log:
-                    fields = [field.removeprefix("after.") for field in fields]
-                _reject_fields(self._topic, fields, self._bare_columns, self._references)
+def spelled(scan: NativeScan, references: syntax.TableReferences, record_first: Collection[str] = ()) -> NativeScan:
+    """Apply `spellings` to a scan."""
+    contents = dict(scan.columns)
+    record_columns = [name for name in contents if name.removeprefix("record:") == contents[name] in RECORD_COLUMNS]
+    names = spellings(contents, record_columns, references.columns, record_first)
+    return scan.renamed([*names.items()], ignores_case=True)
 
 
 def reject_other_case(scan: NativeScan, referenced: Collection[str]) -> None:
@@ -189,11 +139,3 @@ def reject_other_case(scan: NativeScan, referenced: Collection[str]) -> None:
             continue
         advice = f'write "{other}_1"' if is_column else f'read it with columns={{"new_name": "{other}"}}'
         raise ValueError(f"DuckDB ignores case, so {other} of topic {scan.topic} would refer to {first}: {advice}")
-
-
-def disambiguated(scan: NativeScan, references: syntax.TableReferences) -> NativeScan:
-    """Apply `record_names` to a scan. Raise if the query uses an ambiguous name."""
-    reject_ambiguous(scan, references)
-    record_columns = _record_columns(scan)
-    new_names = {column: name for column, name in record_names(references).items() if column in record_columns}
-    return scan.renamed(new_names) if new_names else scan

@@ -9,7 +9,7 @@ from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
 # The parts of a table's name: `latest.orders` has two.
 Name = tuple[str, ...]
@@ -145,7 +145,7 @@ def reads(duckdb: Any, connection: Any, query: str) -> Reads:
     statements = [statement["node"] for statement in tree["statements"]]
     names = dict.fromkeys(tables(statements, frozenset()))
     has_pivot = any(node.get("type") == "PIVOT" for node in nodes(statements))
-    read_columns = None if has_pivot or len(statements) > 1 else columns(statements[0])
+    read_columns = None if has_pivot or len(statements) > 1 else columns(nodes(statements[0]))
     return Reads([*names], read_columns, is_exact=True, trees=tuple(statements))
 
 
@@ -245,12 +245,12 @@ def result_expressions(statement: Node, result_columns: list[str]) -> Iterator[t
             yield by_name[name], item
 
 
-def columns(tree: dict[str, Any]) -> frozenset[str] | None:
+def columns(tree_nodes: Iterable[Node]) -> frozenset[str] | None:
     """Return the names used in column references, or `None` if the query can read a column without naming it."""
     names: set[str] = set()
     last_parts: set[str] = set()
     table_names: set[str] = set()
-    for node in nodes(tree):
+    for node in tree_nodes:
         if _reads_unnamed_columns(node):
             return None
 

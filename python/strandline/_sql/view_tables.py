@@ -44,6 +44,8 @@ class ViewState(State, total=False):
     order: list[tuple[str, bool, bool]]
     # The numeric and temporal columns of each input, so that a change to text is noticed across restarts.
     input_types: dict[str, dict[str, str]]
+    # Whether fields own their names and dates are parsed by default. Earlier releases did neither, and lack this entry.
+    fields_first: bool
     mode: Literal["incremental", "full"]
     mode_reason: str
     value_format: str

@@ -71,6 +71,14 @@ class _ChangeEventRows(NamedTuple):
     is_deletion: pa.ChunkedArray
 
 
+def _with_record_prefixes(columns: Any) -> Any:
+    """Spell out each record column that is selected together with the field of the same name, or with all fields."""
+    sources = [*columns.values()] if isinstance(columns, dict) else columns
+    prefixed = {name: f"record:{name}" for name in RECORD_COLUMNS if "value" in sources or f"value.{name}" in sources}
+    spelled = [prefixed.get(source, source) for source in sources]
+    return dict(zip(columns, spelled, strict=True)) if isinstance(columns, dict) else spelled
+
+
 class Reader:
     """Reads an export's source topic."""
 
@@ -201,7 +209,7 @@ class Reader:
             key_format=spec.key_format,
             value_format=value_format,
             schema=self._schema,
-            columns=spec.columns or ["value"],
+            columns=_with_record_prefixes(spec.columns or ["value"]),
             errors="column",
             tombstones=DELETED,
         )

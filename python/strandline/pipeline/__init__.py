@@ -42,6 +42,7 @@ from strandline.pipeline._specs import (
     millis,
     scan_options,
     windows_of_arguments,
+    zone_name,
 )
 
 if TYPE_CHECKING:
@@ -74,8 +75,9 @@ __all__ = ["Pipeline", "PipelineError", "PipelineStatus", "rows", "sessions", "s
 def rows(
     topic: TopicName,
     *,
-    time: str = "timestamp",
+    time: str | None = None,
     unit: Literal["s", "ms", "us", "ns"] | None = None,
+    zone: str | ZoneInfo | None = None,
     before: Duration = "0s",
     after: Duration = "0s",
     previous: int = 0,
@@ -86,7 +88,7 @@ def rows(
     value_format: ValueReading | None = None,
     schema: ReadSchema | None = None,
     key_schema: ReadSchema | None = None,
-    parse_dates: bool | Sequence[str] = False,
+    parse_dates: bool | Sequence[str] | None = None,
     errors: Literal["raise", "null", "reject"] = "raise",
 ) -> Rows:
     """Define a pipeline input that reads a topic as a stream of events.
@@ -95,13 +97,15 @@ def rows(
     ----------
     topic : str or Topic
         The topic to read.
-    time : str, default "timestamp"
-        The event time column: a timestamp, date, ISO 8601 string or number. The default is the record timestamp. Use a
-        path such as "meta.at" for a nested field. Without a window, rows from different partitions are merged in event
-        time order. If the values have a field named `timestamp`, pass "value.timestamp" or "record:timestamp".
+    time : str, optional
+        The event time column: a timestamp, date, ISO 8601 string or number. Use a path such as "meta.at" for a nested
+        field. With a window, the default is "timestamp": the field with that name if there is one, and otherwise the
+        record timestamp. Without a window, partitions are merged in this order, by default that of "record:timestamp".
     unit : {"s", "ms", "us", "ns"}, optional
         The unit of a numeric `time` column, counted from the Unix epoch. Values may be fractional. The default is
         milliseconds.
+    zone : str or ZoneInfo, optional
+        The time zone of times without an offset, such as "Europe/Berlin". The default is UTC.
     before : float, str or timedelta, default "0s"
         The lookback margin. With "5m", the query also receives rows from the five minutes before its windows.
     after : float, str or timedelta, default "0s"
@@ -126,8 +130,9 @@ def rows(
         A Protobuf or Avro definition decodes values that have no schema ID.
     key_schema : generated Protobuf class, str or dict, optional
         The Protobuf or Avro definition of keys that have no schema ID.
-    parse_dates : bool or list of str, default False
-        Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
+    parse_dates : bool or list of str, optional
+        Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields. By default,
+        the fields that a SQL query names are parsed.
     errors : {"raise", "null", "reject"}, default "raise"
         Whether a malformed record stops the pipeline, yields nulls, or goes to the topic `NAME-rejected`. With a
         window, an event time that is missing or in the future also stops the pipeline by default.
@@ -162,9 +167,17 @@ def rows(
         parse_dates=parse_dates,
         errors=errors,
     )
-    is_record_time = time == "record:timestamp"
-    time = "timestamp" if is_record_time else time
-    source = Rows(topic, time, millis("before", before), millis("after", after), options, unit, is_record_time)
+    source = Rows(
+        topic,
+        time="timestamp" if time in (None, "record:timestamp") else str(time),
+        before=millis("before", before),
+        after=millis("after", after),
+        options=options,
+        unit=unit,
+        zone=zone_name(zone),
+        is_record_time=time == "record:timestamp",
+        has_default_time=time is None,
+    )
     return _with_previous(source, previous, by)
 
 
@@ -194,7 +207,7 @@ def table(
     value_format: ValueReading | None = None,
     schema: ReadSchema | None = None,
     key_schema: ReadSchema | None = None,
-    parse_dates: bool | Sequence[str] = False,
+    parse_dates: bool | Sequence[str] | None = None,
     errors: Literal["raise", "null"] = "raise",
 ) -> Table:
     """Define a pipeline input that holds the latest row per key of a topic. A tombstone deletes its key.
@@ -220,8 +233,9 @@ def table(
         A Protobuf or Avro definition decodes values that have no schema ID.
     key_schema : generated Protobuf class, str or dict, optional
         The Protobuf or Avro definition of keys that have no schema ID.
-    parse_dates : bool or list of str, default False
-        Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields.
+    parse_dates : bool or list of str, optional
+        Whether to parse ISO 8601 strings as dates and timestamps. Pass a list to parse only those fields. By default,
+        the fields that a SQL query names are parsed.
     errors : {"raise", "null"}, default "raise"
         Whether a malformed record stops the pipeline or yields nulls.
 

@@ -114,7 +114,7 @@ class Changelog:
 
     def _read_changes(self, start: int, end: int) -> Iterator[pa.Table]:
         rows = self.rows
-        columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "key", TIME: _SINCE}
+        columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "record:key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
             start, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options

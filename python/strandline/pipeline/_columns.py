@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.times import is_text, is_time, looks_like_seconds, millis_of, parse_times
-from strandline._sql import query_columns
+from strandline._base.times import in_zone, is_local, is_text, is_time, looks_like_seconds, millis_of, parse_times
+from strandline._sql.query_columns import record_first_names, spellings
+from strandline.pipeline._copying import ORIGINAL, RECORD_KEY, record_columns, with_marks
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
@@ -17,15 +18,36 @@ from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineErro
 from strandline.pipeline._sql import references_to
 
 if TYPE_CHECKING:
-    from strandline.pipeline._specs import Rows, Spec
+    from collections.abc import Collection
+
+    from strandline.pipeline._specs import Spec
+
+
+def legacy_record_names(spec: Spec, name: str) -> list[str]:
+    """Return the bare names that mean the record column in an input of a pipeline that an earlier release started."""
+    selection = (spec.rows.get(name) or spec.tables[name]).options["columns"]
+    if selection is None and spec.sql is not None:
+        return record_first_names(references_to(name, spec.statements))
+    return [column for column in RECORD_COLUMNS if f"value.{column}" in (selection or {}).values()]
+
+
+def with_field_names(table: pa.Table, record_first: Collection[str]) -> pa.Table:
+    """Mark the record columns of scanned rows, and give each field its own name unless that is in `record_first`."""
+    table = with_marks(table, [column for column in RECORD_COLUMNS if column in table.column_names])
+    names = {}
+    for column in RECORD_COLUMNS:
+        if f"value.{column}" in table.column_names and column not in record_first:
+            names |= {column: f"record:{column}", f"value.{column}": column}
+    return table.rename_columns([names.get(column, column) for column in table.column_names]) if names else table
 
 
 def _resolve_column(table: pa.Table, column: str) -> str | None:
-    """Return the table's name for a column, or `None`. `value.NAME` also matches the unprefixed field `NAME`."""
+    """Return the table's name for a column, or `None`. `value.NAME` and `record:NAME` also match a bare name."""
     if column in table.column_names:
         return column
-    field = column.removeprefix("value.")
-    return field if field in table.column_names and field not in RECORD_COLUMNS else None
+    bare = column.removeprefix("value.").removeprefix("record:")
+    is_record = column.startswith("value.") and bare in record_columns(table)
+    return bare if bare in table.column_names and not is_record else None
 
 
 def _with_paths(table: pa.Table, names: list[str]) -> pa.Table:
@@ -50,18 +72,27 @@ def _required_column(name: str, table: pa.Table, column: str, purpose: str, lack
     return resolved
 
 
-def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = False) -> pa.Table:
+def prepare_input(
+    spec: Spec,
+    name: str,
+    table: pa.Table,
+    originals: dict[str, Any],
+    *,
+    lacks_fields: bool = False,
+    is_legacy: bool = False,
+) -> pa.Table:
     """Prepare an input's rows for the query, adding the internal `TIME` and `KEY` columns as needed.
 
-    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `lacks_fields` means that
-    no record value has had a field yet, so missing columns are not an error.
+    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `originals` holds the text
+    of the parsed fields, and `RECORD_KEY`. `lacks_fields` means that no record value has had a field yet, so missing
+    columns are not an error. `is_legacy` means that an earlier release started the pipeline.
     """
     options = (spec.rows.get(name) or spec.tables[name]).options
     columns = options.get("columns")
-    _reject_ambiguous_names(spec, name, table.column_names)
+    _reject_window_end_field(spec, name, table.column_names)
 
     scanned_column_count = table.num_columns
-    time_sources = [spec.rows[name].time_source] if name in spec.rows else []
+    time_sources = [spec.time_column(name)] if name in spec.rows else []
     session_sources = spec.session_sources(name)
     # Extract the nested fields that the options name into temporary top-level columns.
     table = _with_paths(table, [*time_sources, *session_sources, *(columns or {}).values()])
@@ -76,30 +107,32 @@ def prepare_input(spec: Spec, name: str, table: pa.Table, lacks_fields: bool = F
         table, key_bytes = _keyed(spec, name, table, _resolve_column(table, key) or key)
         table = table.drop_columns(KEY).append_column(KEY, key_bytes)
     elif spec.window is not None:
-        table, time_texts = _with_event_time(name, spec.rows[name], table, path_columns, lacks_fields)
+        table, time_texts = _with_event_time(spec, name, table, path_columns, lacks_fields, is_legacy)
     else:
-        table = _with_merge_time(name, spec.rows[name], table, lacks_fields)
+        table = _with_merge_time(spec, name, table, lacks_fields, is_legacy)
 
     # Apply `columns=`, which selects and renames, and drop the temporary columns.
     sources = {target: target for target in table.column_names if target not in path_columns}
     if columns is not None:
         internal = {target: target for target in sources if target.startswith(INTERNAL_PREFIX)}
         sources = _selected_sources(name, table, columns, lacks_fields) | internal
-    if columns is not None or path_columns:
-        table = table.select(list(sources.values())).rename_columns(list(sources))
+    elif spec.sql is not None:
+        record_first = legacy_record_names(spec, name) if is_legacy else []
+        sources = spellings(sources, record_columns(table), references_to(name, spec.statements).columns, record_first)
+    table = table.select(list(sources.values())).rename_columns(list(sources))
+    if columns is not None or spec.sql is None or is_legacy:
+        table = with_marks(table, [])
 
-    # Keep the original strings of a time column that was parsed.
+    # Keep the original strings of the parsed columns, for rejected rows and for `*`.
+    passes_rows = spec.sql is not None and spec.sql.passes_rows and not is_legacy
+    originals = originals | time_texts
     for column, source in sources.items():
         if source in time_texts:
             table = table.append_column(TEXT + column, time_texts[source])
-
-    if (
-        columns is None
-        and spec.sql is not None
-        and any(word.startswith(("record:", "value.")) for word in spec.sql.words)
-    ):
-        new_names = query_columns.record_names(references_to(name, spec.statements))
-        table = table.rename_columns([new_names.get(column, column) for column in table.column_names])
+        if source in originals and passes_rows:
+            table = table.append_column(ORIGINAL + column, originals[source])
+    if RECORD_KEY in originals:
+        table = table.append_column(RECORD_KEY, originals[RECORD_KEY])
 
     if spec.previous_inputs:
         _check_columns_for_previous(spec, name, table, lacks_fields)
@@ -130,41 +163,78 @@ class _TimedRows(NamedTuple):
     time_texts: dict[str, Any]
 
 
-def _with_event_time(name: str, rows: Rows, table: pa.Table, path_columns: list[str], lacks_fields: bool) -> _TimedRows:
+def _with_event_time(
+    spec: Spec, name: str, table: pa.Table, path_columns: list[str], lacks_fields: bool, is_legacy: bool
+) -> _TimedRows:
     """Add `TIME` for a windowed pipeline."""
-    column = _required_column(name, table, rows.time_source, "to use as its event time", lacks_fields)
+    rows = spec.rows[name]
+    column = _required_column(name, table, spec.time_column(name), "to use as its event time", lacks_fields)
     if column is None:
         # No record has had any fields yet, so there is no time column to read.
-        return _TimedRows(table.append_column(TIME, _times(name, table, None, rows.unit)), {})
+        return _TimedRows(table.append_column(TIME, pa.nulls(table.num_rows, pa.int64())), {})
 
-    texts = {}
-    if is_text(table[column].type):
-        texts[column] = table[column]
-        table = table.set_column(table.column_names.index(column), column, parse_times(table[column], rows.unit))
-    if not is_time(kind := table[column].type):
+    cells = table[column]
+    if not is_time(cells.type) and not is_text(cells.type):
         raise PipelineError(
-            f"column {column!r} of input {name!r} is {kind}: an event time must be a timestamp, text or a number"
+            f"column {column!r} of input {name!r} is {cells.type}: an event time must be a timestamp, text or a number"
         )
 
-    table = table.append_column(TIME, _times(name, table, column, rows.unit, texts.get(column)))
+    zone = rows.zone or (None if is_legacy else _zone_of_days(spec, name, column, cells))
+    times = _instants(cells, rows.unit, zone)
+    texts = {column: cells} if is_text(cells.type) else {}
+    if times is not cells and not pa.types.is_date(cells.type):
+        table = table.set_column(table.column_names.index(column), column, times)
+
+    table = table.append_column(TIME, _millis(name, column, cells, times, rows.unit))
     # `TIME` is rounded to milliseconds, so also keep the original values.
     if rows.unit is not None or column in path_columns:
         table = table.append_column(EXACT, table[column])
     return _TimedRows(table, texts)
 
 
-def _with_merge_time(name: str, rows: Rows, table: pa.Table, lacks_fields: bool) -> pa.Table:
+def _zone_of_days(spec: Spec, name: str, column: str, cells: Any) -> str | None:
+    """Return the zone of the windows, in which a plain date begins. Raise if a time of day has no zone."""
+    zone = None if spec.grid is None else spec.grid.zone
+    if zone in (None, "UTC"):
+        return None
+
+    if is_text(cells.type):
+        has_time = pc.greater(pc.utf8_length(cells.cast(pa.large_string())), len("2026-01-31"))
+        lacks_zone = pc.any(pc.and_(is_local(cells), has_time)).as_py()
+    else:
+        lacks_zone = pa.types.is_timestamp(cells.type) and cells.type.tz is None and cells.null_count < len(cells)
+    if lacks_zone:
+        raise PipelineError(
+            f"column {column!r} of input {name!r} has times without a time zone, so their day in {zone} is unknown: "
+            f'pass zone="{zone}" to sl.rows() if they are local times, or zone="UTC"'
+        )
+    return zone
+
+
+def _instants(cells: Any, unit: str | None, zone: str | None) -> Any:
+    """Parse a time column if it is text, and interpret its times without an offset in `zone`."""
+    if is_text(cells.type):
+        times = parse_times(cells, unit)
+        return times if zone is None else in_zone(times, zone, cells)
+    is_naive = pa.types.is_temporal(cells.type) and getattr(cells.type, "tz", None) is None
+    return in_zone(cells, zone) if zone is not None and is_naive else cells
+
+
+def _with_merge_time(spec: Spec, name: str, table: pa.Table, lacks_fields: bool, is_legacy: bool) -> pa.Table:
     """Add `TIME` for an unwindowed pipeline. It only orders rows, so its column stays unconverted."""
-    source = rows.time_source
+    rows = spec.rows[name]
+    source = "record:timestamp" if is_legacy and rows.time_source == "timestamp" else spec.time_column(name)
     column = _resolve_column(table, source)
-    if column is None or not (is_time(table[column].type) or is_text(table[column].type)):
-        column = None
-        # A DataFrame that is passed to `apply` need not have record timestamps.
-        if source != "timestamp" and not lacks_fields:
-            problem = f"input {name!r} has no time column {source!r} by which to merge its partitions"
-            advice = "correct time=, or omit it to use the record timestamps"
-            raise PipelineError(f"{problem}: its columns are {', '.join(visible(table).column_names)}; {advice}")
-    return table.append_column(TIME, _times(name, table, column, rows.unit))
+    if column is not None and (is_time(table[column].type) or is_text(table[column].type)):
+        times = _instants(table[column], rows.unit, rows.zone)
+        return table.append_column(TIME, _millis(name, column, table[column], times, rows.unit))
+
+    # A DataFrame that is passed to `apply` need not have record timestamps.
+    if rows.time_source != "timestamp" and not lacks_fields:
+        problem = f"input {name!r} has no time column {source!r} by which to merge its partitions"
+        advice = "correct time=, or omit it to use the record timestamps"
+        raise PipelineError(f"{problem}: its columns are {', '.join(visible(table).column_names)}; {advice}")
+    return table.append_column(TIME, pa.nulls(table.num_rows, pa.int64()))
 
 
 def _selected_sources(name: str, table: pa.Table, columns: dict[str, str], lacks_fields: bool) -> dict[str, str]:
@@ -176,63 +246,29 @@ def _selected_sources(name: str, table: pa.Table, columns: dict[str, str], lacks
     return sources
 
 
-def _times(name: str, table: pa.Table, column: str | None, unit: str | None, texts: Any = None) -> Any:
-    """Return a time column as epoch milliseconds, or nulls if `column` is `None`. `texts` is its unparsed form."""
-    if column is None:
-        return pa.nulls(table.num_rows, pa.int64())
-    times = millis_of(table[column], unit)
-    if unit is None and looks_like_seconds(table[column] if texts is None else texts, times):
+def _millis(name: str, column: str, cells: Any, times: Any, unit: str | None) -> Any:
+    """Return `times`, the `_instants` of a column's `cells`, as epoch milliseconds."""
+    millis = millis_of(times, unit)
+    if unit is None and looks_like_seconds(cells, millis):
         message = (
             f"column {column!r} of input {name!r} contains 10-digit timestamps, which would be read as milliseconds "
             "and fall in 1970"
         )
         raise PipelineError(f'{message}: pass unit="s" to read them as seconds, or unit="ms" if that is intended')
-    return times
+    return millis
 
 
-def _reject_ambiguous_names(spec: Spec, name: str, columns: list[str]) -> None:
-    """Raise if a name may mean both a value field and record metadata, or the end of a window."""
-    source = spec.rows.get(name) or spec.tables[name]
-    selection = source.options.get("columns")
-    windowed = spec.rows.get(name) if spec.window is not None else None
-
-    sql = spec.sql if selection is None else None
-    has_fixed_windows = windowed is not None and spec.sessions is None and not spec.has_implicit_window
-    if windowed is not None and has_fixed_windows and sql is not None and "window_end" in columns:
-        is_used = "window_end" in references_to(name, spec.statements).columns
-        if is_used and windowed.time_source != "window_end" and not sql.reads_windows:
-            problem = f"the column window_end of input {name!r} is a field, not the end of its window"
-            raise PipelineError(f"{problem}: omit or rename the field with columns=")
-
-    shadowed = [column for column in RECORD_COLUMNS if column in columns and f"value.{column}" in columns]
-    if not shadowed:
+def _reject_window_end_field(spec: Spec, name: str, columns: list[str]) -> None:
+    """Raise if the SQL names `window_end`, which would be a field instead of the end of a window."""
+    rows = spec.rows.get(name)
+    has_fixed_windows = spec.window is not None and spec.sessions is None and not spec.has_implicit_window
+    if rows is None or spec.sql is None or not has_fixed_windows or rows.options["columns"] is not None:
         return
 
-    is_time_implicit = (
-        windowed is not None and windowed.time == windowed.time_source == "timestamp" and not windowed.is_record_time
-    )
-    if is_time_implicit and "timestamp" in shadowed:
-        problem = f"the event time of input {name!r} is ambiguous, because its records have a field named timestamp"
-        advice = 'pass time="value.timestamp" for the field, or time="record:timestamp" for the record\'s own timestamp'
-        raise PipelineError(f"{problem}: {advice}")
-
-    if sql is not None:
-        if (
-            ambiguity := query_columns.ambiguity(source.topic, shadowed, references_to(name, spec.statements))
-        ) is not None:
-            raise PipelineError(ambiguity)
-        return
-
-    # A function may read any column that it receives.
-    selected = None if selection is None else {*selection.values()}
-    for column in shadowed:
-        if selected is None or (column in selected and f"value.{column}" not in selected):
-            problem = f"column {column} of input {name!r} is ambiguous, because its records have a field with that name"
-            advice = (
-                f'list "value.{column}" in columns= for the field, and also "{column}" for the record\'s own {column}. '
-                f'A dict such as columns={{"{column}": "value.{column}"}} gives the field its plain name'
-            )
-            raise PipelineError(f"{problem}: {advice}")
+    is_used = "window_end" in columns and "window_end" in references_to(name, spec.statements).columns
+    if is_used and rows.time_source != "window_end" and not spec.sql.reads_windows:
+        problem = f"the column window_end of input {name!r} is a field, not the end of its window"
+        raise PipelineError(f"{problem}: omit or rename the field with columns=")
 
 
 class _KeyedRows(NamedTuple):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +11,7 @@ import pyarrow.compute as pc
 from strandline._base.arrow import as_table
 from strandline._base.optional import needs
 from strandline._sending import duck
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
+from strandline.pipeline._specs import PipelineError
 from strandline.scan._arrays import alike_names, has, parts_of, replaced
 
 if TYPE_CHECKING:
@@ -22,14 +21,8 @@ if TYPE_CHECKING:
 def for_sql(name: str, table: pa.Table, used_columns: frozenset[str] | None) -> pa.Table:
     """Return an input table for DuckDB, and raise if two of its names differ only in case.
 
-    Nested names are checked only in `used_columns`, or in all columns if that is `None`. A metadata column is
-    dropped if its name differs only in case from a value field.
+    Nested names are checked only in `used_columns`, or in all columns if that is `None`.
     """
-    name_counts = Counter(column.lower() for column in table.column_names)
-    table = table.select(
-        [column for column in table.column_names if name_counts[column.lower()] == 1 or column not in RECORD_COLUMNS]
-    )
-
     # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a used name.
     fields = [
         field if used_columns is None or field.name.lower() in used_columns else field.with_type(pa.null())

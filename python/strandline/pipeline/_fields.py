@@ -29,7 +29,7 @@ _NO_COMMON_TYPE = (pa.ArrowTypeError, pa.ArrowInvalid, pa.ArrowNotImplementedErr
 
 
 def column_names(fields: list[str]) -> list[str]:
-    """Return the column names that a scan uses for these value fields."""
+    """Return the names of these value fields in a scan of `RECORD_FIRST_COLUMNS`."""
     taken = dict.fromkeys(RECORD_COLUMNS)
     for name in fields:
         column = name
@@ -210,6 +210,14 @@ def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> p
         return leaf if path in chosen else kind
 
     return pa.schema(changed(pa.struct(fields), ()))
+
+
+def with_zone(fields: pa.Schema, zone: str | None) -> pa.Schema:
+    """Give each naive or UTC timestamp field a zone, in which a scan then reads the strings without an offset."""
+    for path, kind in leaf_types(fields).items() if zone is not None else ():
+        if pa.types.is_timestamp(kind) and kind.tz in (None, "UTC"):
+            fields = retyped(fields, [path], pa.timestamp(kind.unit, zone))
+    return fields
 
 
 def as_inferred(shown: pa.Field, inferred: pa.Field) -> pa.Field:

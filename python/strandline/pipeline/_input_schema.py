@@ -12,6 +12,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import empty_table
+from strandline._base.times import is_text
+from strandline._sql.hints import became_field
+from strandline.pipeline._columns import legacy_record_names
 from strandline.pipeline._fields import (
     as_inferred,
     became_text,
@@ -24,9 +27,11 @@ from strandline.pipeline._fields import (
     mixed_type_fields,
     paths,
     retyped,
+    with_zone,
 )
 from strandline.pipeline._partition_buffer import TOMBSTONE
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
+from strandline.pipeline._sql import references_to
 from strandline.scan import _formats as formats, _reading as reading
 
 if TYPE_CHECKING:
@@ -106,7 +111,15 @@ class InputSchema:
         # The input's scan options, in which each detected format replaces "auto".
         self.options = dict(self.input.options)
         self.partitions = self.options.pop("partitions", None)
-        selection = self.options.pop("columns", None)
+        selection = self.options["columns"]
+        self.options["columns"] = formats.RECORD_FIRST_COLUMNS
+
+        # A pipeline that an earlier release started keeps its column names, and leaves dates as text.
+        self.is_legacy = bool(saved) and "record_names" not in saved
+        self.record_first = legacy_record_names(spec, name) if self.is_legacy else []
+        self._zone = self.input.zone if isinstance(self.input, Rows) else None
+        self._date_fields = set() if self.is_legacy else spec.date_fields(name)
+        self.options["parse_dates"] = self.options["parse_dates"] or bool(self._date_fields)
 
         declared_schema = self.options.pop("schema", None)
         self._is_declared = declared_schema is not None
@@ -121,9 +134,16 @@ class InputSchema:
             "value" not in self._undetected_parts and _saved_format(saved, "value") == self.options["value_format"]
         )
         # Saved fields are valid only for the format and date parsing that produced them.
-        if not has_same_format or saved.get("dates", False) != self.options["parse_dates"]:
+        saved_fields = _decode_schema(saved.get("fields"))
+        # The bare names that have meant a record column in the rows so far.
+        self._record_names = {*saved.get("record_names", ())}
+        if self.is_legacy:
+            self._record_names = {*RECORD_COLUMNS} - {*self.record_first, *(saved_fields.names if saved_fields else ())}
+        if not has_same_format or saved.get("dates", False) != self._date_settings(saved_fields):
             saved = {}
-        self.fields = _decode_schema(saved.get("fields")) if declared_schema is None else pa.schema(declared_schema)
+        self.fields = _decode_schema(saved.get("fields"))
+        if declared_schema is not None:
+            self.fields = with_zone(pa.schema(declared_schema), self._zone)
         # The schema of the first sample. Its non-null types are fixed.
         self._fixed_fields = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
         # Incremented whenever the columns may have changed.
@@ -144,7 +164,7 @@ class InputSchema:
         """Return the columns that the input names, and those that it must read given its `columns=` selection."""
         named = {*(selection or {}).values(), *self.spec.session_sources(self.name)}
         if isinstance(self.input, Rows):
-            main_column = self.input.time_source
+            main_column = self.spec.time_column(self.name)
             named |= {main_column, *(self.input.by if selection is None else ())}
         else:
             main_column = source_of(self.input.options, self.input.key)
@@ -152,7 +172,7 @@ class InputSchema:
             return _ReferencedColumns(named, wanted=None)
 
         parents = {path[:index] for path in named for index, char in enumerate(path) if char == "."}
-        # Also read the fields that make one of these names ambiguous, so that the ambiguity is reported.
+        # A field with the name of a record column is read as `value.NAME`.
         shadowed = {f"value.{column}" for column in named if column in RECORD_COLUMNS}
         return _ReferencedColumns(named, wanted={main_column, *named, *parents, *shadowed})
 
@@ -214,16 +234,49 @@ class InputSchema:
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
         return {
+            **({} if self.is_legacy else {"record_names": sorted(self._record_names)}),
             "key": self.options["key_format"],
             "value": self.options["value_format"],
             "decided": sorted(self._auto_detected_parts - self._undetected_parts),
-            "dates": self.options["parse_dates"],
+            "dates": self._date_settings(self.fields),
             "fields": _encode_schema(self.fields),
             "fixed": _encode_schema(self._fixed_fields)
             if self.is_inferred and self._fixed_fields != self.fields
             else None,
             "fractions": self._accepts_fractions,
         }
+
+    def _date_settings(self, fields: pa.Schema | None) -> Any:
+        """Describe how the strings among these fields are parsed, in a form that can be saved."""
+        leaves = leaf_types(fields).items() if fields is not None else ()
+        strings = {path[0].lower() for path, kind in leaves if is_text(kind) or pa.types.is_temporal(kind)}
+        parsed = self.input.options["parse_dates"] or sorted(strings & self._date_fields) or False
+        return parsed if self._zone is None else [parsed, self._zone]
+
+    def parsed_fields(self) -> pa.Schema:
+        """Return the fields that contain times only because the SQL names them, with strings in place of the times."""
+        if self.fields is None or not self.is_inferred or not self._date_fields:
+            return pa.schema([])
+        times = {path for path, kind in leaf_types(self.fields).items() if pa.types.is_temporal(kind)}
+        names = {path[0] for path in times}
+        return pa.schema(field for field in retyped(self.fields, times, pa.string()) if field.name in names)
+
+    def check_names(self, table: pa.Table) -> None:
+        """Raise if a new field takes over a name that the pipeline has used for a record column."""
+        selection = self.input.options["columns"]
+        is_sql = self.spec.sql is not None and selection is None
+        used = {*self._named_columns, *(RECORD_COLUMNS if self.spec.sql is None and selection is None else ())}
+        if is_sql:
+            used |= references_to(self.name, self.spec.statements).columns
+
+        fields = [column.removeprefix("value.") for column in table.column_names if column not in RECORD_COLUMNS]
+        by_name = {field.lower() if is_sql else field: field for field in fields}
+        for name in sorted(used & self._record_names & by_name.keys()):
+            place = "" if is_sql else " (for a function, in columns=)"
+            problem = became_field(self.input.topic, by_name[name]) + place
+            raise PipelineError(f"pipeline {self.spec.name!r} has stopped, because {problem}")
+        if table.num_rows:
+            self._record_names = {*RECORD_COLUMNS} - {*self.record_first, *by_name}
 
     def init_fields(self) -> None:
         """Infer the initial schema from a sample. If a referenced column is missing from it, search the whole topic."""
@@ -238,7 +291,8 @@ class InputSchema:
 
         if self.is_inferred and self.fields is not None and not self._has_searched:
             self._has_searched = True
-            if self._named_columns - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
+            named = {column.removeprefix("record:") for column in self._named_columns}
+            if named - {*RECORD_COLUMNS, *paths(self.fields), *paths(self.fields, "value.")}:
                 self.search_for_fields()
 
     def search_for_fields(self) -> bool:
@@ -247,7 +301,7 @@ class InputSchema:
         if "value" in self._undetected_parts:
             return False
         if self.is_inferred and known is not None:
-            scan = self.topic.scan(partitions=self.partitions, **self.options, schema=known)._native
+            scan = self._scan_topic(**self.options, schema=known)._native
             self.widen(scan, self._scan_topic)
         elif self.has_fields and self.options["value_format"] != "json":
             with suppress(ValueError):
@@ -326,6 +380,7 @@ class InputSchema:
             return
         if self.wanted_columns is not None:
             found = self._only_wanted(found, self.wanted_columns)
+        found = self._as_read(found)
 
         known = self.fields
         if known is None or self._fixed_fields is None:
@@ -335,6 +390,19 @@ class InputSchema:
         self._require_same_types(known, self.fields)
         self._warn_of_mixed_types(mixed_type_fields(known, found, self.fields))
         self.revision += 1
+
+    def _as_read(self, found: pa.Schema) -> pa.Schema:
+        """Adapt inferred fields to the query: times that it does not name stay text, and unread fields never warn."""
+        if self._date_fields:
+            known_types = {} if self.fields is None else leaf_types(self.fields)
+            texts = set()
+            for path, kind in leaf_types(found).items():
+                stays_text = path[0].lower() not in self._date_fields or known_types.get(path) == pa.string()
+                if pa.types.is_temporal(kind) and stays_text:
+                    texts.add(path)
+            found = retyped(found, texts, pa.string())
+        fields = with_zone(found, self._zone)
+        return pa.schema(field if self.spec.may_read(field.name) else field.remove_metadata() for field in fields)
 
     def _only_wanted(self, found: pa.Schema, wanted: set[str]) -> pa.Schema:
         kept = [field for field in found if field.name in wanted or f"value.{field.name}" in wanted]
@@ -362,7 +430,7 @@ class InputSchema:
         return fields
 
     def _warn_of_mixed_types(self, names: set[str]) -> None:
-        for name in sorted(names - self._warned_mixed_fields):
+        for name in sorted(filter(self.spec.may_read, names - self._warned_mixed_fields)):
             problem = f"{name} of {self.input.topic} can have several types, so it is compared and written as text"
             is_json = self.options["value_format"] == "json"
             quotes = "" if is_json else ', in which a string such as "5" may keep its quotes'

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
@@ -12,7 +13,8 @@ import pyarrow.compute as pc
 from strandline import errors
 from strandline._base.arrow import text
 from strandline._jobs.cursor import InputCursor
-from strandline.pipeline._columns import prepare_input
+from strandline.pipeline._columns import prepare_input, with_field_names
+from strandline.pipeline._copying import RECORD_KEY
 from strandline.pipeline._fields import concat, conformed
 from strandline.pipeline._input_schema import InputSchema, table_of
 from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE, count_before
@@ -95,7 +97,9 @@ class Reader:
         self.topic = client.topic(self.input.topic)
 
         self.partitions = self.input.options.get("partitions")
-        self.wants_headers = "headers" in (self.input.options.get("columns") or {}).values()
+        self.wants_headers = not {"headers", "record:headers"}.isdisjoint(
+            (self.input.options["columns"] or {}).values()
+        )
 
         saved = saved if saved and saved["topic"] == self.input.topic else {}
         # A `table` input is reread in full at every start, so its topic may have been recreated.
@@ -116,6 +120,17 @@ class Reader:
     def state(self) -> dict[str, Any]:
         """Return the data to save in the checkpoint."""
         return {"topic": self.input.topic, "id": self.cursor.id_to_save, **self.schema.state()}
+
+    def has_record_time(self) -> bool:
+        """Return whether a `rows` input's event time is the record timestamp, rather than a field."""
+        column = self.spec.time_column(self.name)
+        if column != "timestamp" or column in self.schema.record_first:
+            return column in ("timestamp", "record:timestamp")
+        # The checks at startup report a missing topic.
+        with suppress(errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError):
+            self.schema.detect_formats()
+            self.schema.init_fields()
+        return self.schema.fields is None or column not in self.schema.fields.names
 
     def bounds(
         self,
@@ -196,9 +211,38 @@ class Reader:
         if isinstance(self.input, Table):
             internal[KEY] = table["key"]
 
+        originals = self._originals(request.ranges, table)
+        if any(len(cells) != table.num_rows for cells in originals.values()):
+            # Compaction has removed records between the two reads.
+            return self._read(request)
+
+        self.schema.check_names(table)
+        table = with_field_names(table, self.schema.record_first)
         for name, column in internal.items():
             table = table.append_column(name, column)
-        return prepare_input(self.spec, self.name, table, lacks_fields=not self.schema.has_columns)
+        lacks_fields = not self.schema.has_columns
+        return prepare_input(
+            self.spec, self.name, table, originals, lacks_fields=lacks_fields, is_legacy=self.schema.is_legacy
+        )
+
+    def _originals(self, ranges: Ranges, table: pa.Table) -> dict[str, Any]:
+        """Return what `*` copies unchanged from the records of `table`: their keys, and the text of parsed fields."""
+        if self.spec.sql is None or not self.spec.sql.passes_rows or self.schema.is_legacy:
+            return {}
+
+        originals = {}
+        texts = self.schema.parsed_fields()
+        sources = {name: f"value.{name}" for name in texts.names}
+        if isinstance(self.input, Rows) and self.schema.options["key_format"] in ("binary", "text"):
+            originals[RECORD_KEY] = table["key"].cast(pa.large_binary())
+        elif isinstance(self.input, Rows):
+            sources[RECORD_KEY] = "record:key"
+
+        if sources:
+            decoding = {"value_format": "json", "schema": texts} if texts else {"value_format": "binary"}
+            rows = self._scan(ranges, columns=sources, key_format="binary", errors="null", **decoding).to_pyarrow()
+            originals |= {name: rows[name] for name in sources}
+        return originals
 
     def _read_json(self, request: _ReadRequest) -> pa.Table:
         """Read JSON values using the known schema, and widen the schema first if the records require it."""
@@ -263,4 +307,6 @@ class Reader:
     def _unreadable_record_error(self, error: Exception) -> PipelineError:
         policy = "reject" if isinstance(self.input, Rows) else "null"
         advice = f'give input {self.name!r} a matching schema, or pass errors="{policy}"'
+        if self.schema.parsed_fields():
+            advice += ". To read dates and times as text, pass parse_dates=False"
         return PipelineError(f"pipeline {self.spec.name!r} cannot read a record: {error}; {advice}")

@@ -11,14 +11,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.times import as_dates, cast, is_text, parse_times
+from strandline._base.times import as_dates, cast, in_zone, is_text, parse_times
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 from strandline.pipeline._checks import Tables, batching_error, slices
-from strandline.pipeline._columns import prepare_input
+from strandline.pipeline._columns import prepare_input, with_field_names
+from strandline.pipeline._copying import value_columns, with_marks, without_hidden
 from strandline.pipeline._duck import narrowed
-from strandline.pipeline._fields import column_names, concat
+from strandline.pipeline._fields import concat, with_zone
 from strandline.pipeline._input_schema import search_all
 from strandline.pipeline._inputs import Reader, by_partition
 from strandline.pipeline._memory import replayed
@@ -33,6 +34,7 @@ from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._watermark_reader import watermark_readers
 from strandline.pipeline._windows import Call, Start
 from strandline.pipeline._writer import FORMAT
+from strandline.scan._arrays import replaced
 from strandline.scan._last_rows import last_of_each_key
 
 if TYPE_CHECKING:
@@ -103,7 +105,7 @@ def _table(reader: Reader) -> pa.Table:
     metadata = no_records.drop("value").to_pyarrow().schema
     internal = {KEY: metadata.field("key").type, TOMBSTONE: pa.bool_()}
     schema = pa.schema([*metadata, *reader.schema.field_columns(), *internal.items()])
-    return prepare_input(reader.spec, reader.name, schema.empty_table())
+    return prepare_input(reader.spec, reader.name, with_field_names(schema.empty_table(), []), {})
 
 
 def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
@@ -111,15 +113,12 @@ def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
     if set(frames) != {*spec.rows, *spec.tables}:
         message = f"got DataFrames for {list(frames)}, but pipeline {spec.name!r} needs {[*spec.rows, *spec.tables]}"
         raise TypeError(message)
-    given = {
-        name: prepare_input(spec, name, _with_reader_columns(spec, name, to_table(frame, name)))
-        for name, frame in frames.items()
-    }
+    given = {name: _prepare_frame(spec, name, to_table(frame, name)) for name, frame in frames.items()}
     tables = {name: last_of_each_key(given[name], given[name][KEY]) for name in spec.tables}
     return Inputs({name: given[name] for name in spec.rows}, tables, Start(), {}, {})
 
 
-def _with_reader_columns(spec: Spec, name: str, table: pa.Table) -> pa.Table:
+def _prepare_frame(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     """Give a DataFrame's rows the columns that `Reader` would produce for the equivalent records."""
     options = (spec.rows.get(name) or spec.tables[name]).options
     row_count = table.num_rows
@@ -128,12 +127,14 @@ def _with_reader_columns(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     is_json = options["value_format"] in (None, "auto", "json")
     fields = pa.schema(options["schema"]) if options["schema"] is not None and is_json else None
 
-    if options["parse_dates"] and is_json and fields is None:
-        table = _with_dates(table, options["parse_dates"])
-    table = _with_shadowed_fields(table, referenced_columns, column_names(fields.names if fields else []))
+    originals = {}
+    if is_json and fields is None:
+        originals = {column: table[column] for column in table.column_names if column.lower() in spec.date_fields(name)}
+        table = _with_dates(table, options["parse_dates"] or [*originals])
     if fields is not None:
         kept = [*RECORD_COLUMNS, time_or_key_column] if name in spec.tables else [*RECORD_COLUMNS]
-        table = _with_schema(name, table, fields, kept)
+        table = _with_schema(name, table, with_zone(fields, spec.rows[name].zone if name in spec.rows else None), kept)
+        table = with_marks(table, {*RECORD_COLUMNS} & {*table.column_names} - {*fields.names})
 
     internal = {
         PARTITION: pa.repeat(0, row_count),
@@ -150,27 +151,17 @@ def _with_reader_columns(spec: Spec, name: str, table: pa.Table) -> pa.Table:
 
     for column, values in internal.items():
         table = table.append_column(column, values)
-    return table
+    originals = {column: cells for column, cells in originals.items() if cells.type != table[column].type}
+    return prepare_input(spec, name, table, originals)
 
 
 def _with_dates(table: pa.Table, parse_dates: bool | list[str]) -> pa.Table:
+    def parse(texts: pa.Array) -> pa.Array:
+        return texts if (dates := as_dates(texts)) is None else dates
+
     for index, column in enumerate(table.column_names):
-        if isinstance(parse_dates, list) and column not in parse_dates:
-            continue
-        if column not in RECORD_COLUMNS and (dates := as_dates(table[index])) is not None:
-            table = table.set_column(index, column, dates)
-    return table
-
-
-def _with_shadowed_fields(table: pa.Table, named: set[str], declared: list[str]) -> pa.Table:
-    """Treat a DataFrame's column `NAME` as a value field if the input names or declares `value.NAME`."""
-    wanted = named | {*declared}
-    for column in RECORD_COLUMNS:
-        field = f"value.{column}"
-        if field in wanted and field not in table.column_names and column in table.column_names:
-            table = table.append_column(field, table[column])
-            if column not in named:
-                table = table.drop_columns(column)
+        if parse_dates is True or column in (parse_dates or ()):
+            table = table.set_column(index, column, replaced(table.select([index]).combine_chunks(), is_text, parse)[0])
     return table
 
 
@@ -185,12 +176,12 @@ def _record_keys(name: str, table: pa.Table, key: str) -> pa.ChunkedArray:
 
 def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str]) -> pa.Table:
     """Return the columns in `kept`, followed by the columns in `fields` cast to their declared types."""
-    columns = dict(zip(column_names(fields.names), fields.types, strict=True))
+    columns = dict(zip(fields.names, fields.types, strict=True))
     typed = table.select([column for column in table.column_names if column in kept and column not in columns])
     for column, kind in columns.items():
         cells = table[column] if column in table.column_names else pa.nulls(table.num_rows, kind)
         if pa.types.is_timestamp(kind) and is_text(cells.type):
-            parsed = parse_times(cells)
+            parsed = in_zone(parse_times(cells), kind.tz or "UTC", cells)
             cells = parsed if parsed.null_count == cells.null_count else cells
         try:
             typed = typed.append_column(column, cast(cells, kind))
@@ -232,7 +223,7 @@ def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
         if table.num_rows:
             # Raise for timestamps that a run could not write.
             record_timestamps(spec, topic, table)
-    return {topic: _with_output_types(spec, query, topic, table) for topic, table in results.items()}
+    return {topic: _with_output_types(spec, query, topic, without_hidden(table)) for topic, table in results.items()}
 
 
 def _add_rows(windows: Windows, inputs: Inputs) -> Counter[str]:
@@ -277,7 +268,7 @@ def _with_output_types(spec: Spec, query: Query, topic: str, table: pa.Table) ->
             if tombstone_column in table.column_names
             else table
         )
-        values = values.select(spec.value_of(topic, table.column_names))
+        values = values.select(spec.value_of(topic, value_columns(table)))
         if mismatch := _first_misfit(values, schema, spec.value_format):
             message = f"row {mismatch[0]} of the result of pipeline {spec.name!r} does not match its output_schema"
             raise PipelineError(f"{message}: {mismatch[1]}")

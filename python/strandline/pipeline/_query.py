@@ -18,19 +18,19 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import as_table, integer, integers
 from strandline._base.optional import imported, needs
-from strandline._base.times import as_dates, millis_of
+from strandline._base.times import millis_of
 from strandline._schemas import is_by_topic
 from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
 from strandline._sql import hints
 from strandline._strandline import _first_misfit
-from strandline.pipeline import _untyped as untyped
+from strandline.pipeline import _copying as copying, _untyped as untyped
 from strandline.pipeline._duck import durations, for_sql, relation_to_table
-from strandline.pipeline._fields import at_path, concat
+from strandline.pipeline._fields import concat, leaf_types
 from strandline.pipeline._outputs import with_placeholders
 from strandline.pipeline._partition_buffer import END, INTERNAL_PREFIX, TIME, floor, is_sorted, visible
-from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError
-from strandline.pipeline._sql import parsed
+from strandline.pipeline._specs import IS_PREVIOUS, PipelineError
+from strandline.pipeline._sql import parsed, references_to
 from strandline.pipeline._time_order import in_time_order, with_time_columns_only
 from strandline.pipeline._windows import in_their_windows
 from strandline.scan._arrays import has
@@ -184,8 +184,6 @@ class Query:
         self._paths_cast_to_text: list[Path] = []
         self._cached_doubles = _PotentialDoubles([], set())
         self._logged_untyped_paths: set[Path] = set()
-        # For each statement, the columns that it compares with a string and that are yet to be checked for dates.
-        self._unchecked_comparisons: dict[str, set[Path]] = {}
         # The DuckDB type of each SQL result column, by topic and column name.
         self.sql_types: dict[str, dict[str, Any]] = {}
 
@@ -273,9 +271,12 @@ class Query:
         inputs = {name: self._build_input(name, [empty[name], *parts], call) for name, parts in call.rows.items()}
         inputs.update({name: visible(table) for name, table in tables.items()})
         inputs.update(spec.frames)
-        if grid is None:
-            return self._run_with_retyping(inputs)
+        results = self._run_with_retyping(inputs) if grid is None else self._run_on_windows(inputs, call, grid)
+        return {topic: copying.with_originals(table) for topic, table in results.items()}
 
+    def _run_on_windows(self, inputs: dict[str, pa.Table], call: Call, grid: Grid) -> dict[str, pa.Table]:
+        """Run the query with the columns and the table that describe its windows, and sort the results."""
+        spec = self.spec
         if self.wants_windows:
             bounds = integers(grid.boundaries(call.start, call.end))
             starts = bounds[:-1].cast(_instant(grid))
@@ -496,30 +497,56 @@ class Query:
             self._connection.rollback()
 
     def _select(self, topic: str, query: str, inputs: dict[str, pa.Table]) -> pa.Table:
+        """Run one statement. Its `*` omits the record columns, and passes on the hidden columns if possible."""
+        spec = self.spec
+        sql = parsed(query)
+        # The columns that the options need from the result.
+        needed = {*spec.keys_of(topic), *(spec.states[topic].schema.names if topic in spec.states else ())}
+        needed.add(spec.timestamp_of(topic) or "")
+
+        tables = {}
         for name, table in inputs.items():
-            self._connection.register(name, for_sql(name, table, self.spec.sql.columns if self.spec.sql else None))
-        self._reject_times_as_text(query, inputs)
-        if (result := self._connection.sql(query)) is None:
-            raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
+            used = {*references_to(name, (query,)).columns, *needed}
+            unused = [column for column in copying.record_columns(table) if column not in used]
+            tables[name] = table.drop_columns(unused) if len(unused) < table.num_columns else table
+
+        columns = {column for table in tables.values() for column in table.column_names}
+        hidden = [] if spec.keys_of(topic) or not sql.passes_rows else [copying.RECORD_KEY]
+        if sql.passes_rows and spec.schema_of(topic) is None:
+            copied = [column for column in columns if column.lower() not in sql.selected and column not in needed]
+            hidden += [copying.ORIGINAL + column for column in copied]
+
+        result = None
+        if not columns.isdisjoint(hidden):
+            # This fails if the hidden columns give the sides of a UNION different widths.
+            with suppress(sys.modules["duckdb"].BinderException):
+                result = self._bind(query, tables, hidden)
+        if result is None:
+            result = self._bind(query, tables, [])
         self.sql_types[topic] = dict(zip(result.columns, result.types, strict=True))
-        return relation_to_table(result, self.spec.inferred_format(topic) == "protobuf")
+        rows = copying.without_hidden(relation_to_table(result, spec.inferred_format(topic) == "protobuf"), hidden)
 
-    def _reject_times_as_text(self, query: str, inputs: dict[str, pa.Table]) -> None:
-        """Raise if the query compares an inferred JSON field that holds dates as strings with a string."""
-        if query not in self._unchecked_comparisons:
-            self._unchecked_comparisons[query] = hints.compared_with_text(sys.modules["duckdb"], query)
+        fields = {column for table in tables.values() for column in copying.value_columns(table)}
+        starred = columns - fields if sql.columns is None else set()
+        return copying.without_starred(rows, starred - {copying.RECORD_KEY}, sql.selected, needed)
 
-        for name in [*self.spec.rows, *self.spec.tables]:
-            source = self.spec.rows.get(name) or self.spec.tables[name]
-            is_json = source.options["value_format"] in (None, "auto", "json")
-            if not is_json or source.options["schema"] is not None:
-                continue
-            for compared in sorted(self._unchecked_comparisons[query]):
-                cells = _column_at(inputs[name], compared)
-                if cells is not None and cells.null_count < len(cells):
-                    if as_dates(cells.drop_null()[:1000]) is not None:
-                        raise PipelineError(hints.compared_as_text(".".join(compared), source.topic))
-                    self._unchecked_comparisons[query].remove(compared)
+    def _bind(self, query: str, inputs: dict[str, pa.Table], hidden: list[str]) -> Any:
+        """Return the relation of a statement, whose inputs have only these hidden columns."""
+        used_columns = self.spec.sql.columns if self.spec.sql else None
+        for name, table in inputs.items():
+            self._connection.register(name, for_sql(name, copying.without_hidden(table, hidden), used_columns))
+        try:
+            result = self._connection.sql(query)
+        except sys.modules["duckdb"].BinderException as error:
+            for name in inputs.keys() & {*self.spec.rows, *self.spec.tables}:
+                named = self.spec.date_fields(name) - {*copying.record_columns(inputs[name]), "window_start"}
+                for path, kind in leaf_types(inputs[name].schema).items():
+                    if path[0].lower() in named and pa.types.is_temporal(kind):
+                        error.add_note(hints.parsed_as_time(".".join(path), f"input {name!r}"))
+            raise
+        if result is None:
+            raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
+        return result
 
     def _sort_result(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by time, so that the row order does not depend on the number of windows per call."""
@@ -552,15 +579,6 @@ def _with_field_prefixed(table: pa.Table, name: str) -> pa.Table:
     return table.rename_columns(
         [f"value.{column}" if re.fullmatch(pattern, column) else column for column in table.column_names]
     )
-
-
-def _column_at(table: pa.Table, name: Path) -> Any:
-    """Return the value field that a SQL column reference resolves to. The reference may include a table name."""
-    columns = {column.lower(): column for column in table.column_names if column not in RECORD_COLUMNS}
-    for first, *inner in filter(None, (name, name[1:])):
-        if first in columns:
-            return at_path(table, ".".join([columns[first], *inner])) if inner else table[columns[first]]
-    return None
 
 
 def _check_tombstones(spec: Spec, results: dict[str, pa.Table], has_fixed_outputs: bool) -> None:

@@ -15,7 +15,7 @@ from strandline._jobs.topics import RECORD_COLUMNS as RECORD_COLUMNS
 from strandline._schemas import for_scan, is_by_topic, plain
 from strandline.errors import PipelineError as PipelineError
 from strandline.pipeline._grid import DAY, Grid
-from strandline.pipeline._sql import Sql, parse_all
+from strandline.pipeline._sql import Sql, parse_all, references_to
 from strandline.scan._formats import canonical
 
 if TYPE_CHECKING:
@@ -36,16 +36,20 @@ def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
     return round(count)
 
 
+def zone_name(zone: object) -> str | None:
+    """Validate a `zone` argument, and return its name."""
+    if zone is None:
+        return None
+    try:
+        return ZoneInfo(str(zone)).key
+    except ZoneInfoNotFoundError, ValueError, OSError:
+        message = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
+        raise ValueError(message) from None
+
+
 def grid_of(window: object, zone: object) -> Grid | None:
     """Build the window grid for the `window` and `zone` arguments."""
-    name = None if zone is None else str(zone)
-    if name is not None:
-        try:
-            ZoneInfo(name)
-        except ZoneInfoNotFoundError, ValueError, OSError:
-            message = f'zone is {zone!r}: it must be a name such as "Europe/Berlin" (on Windows: pip install tzdata)'
-            raise ValueError(message) from None
-
+    name = zone_name(zone)
     if isinstance(window, str) and (match := re.fullmatch(r"(\d+) ?(?:(mo|months?)|y|years?)", window)):
         # Calendar windows vary in length, so the grid's size is only approximate. A year is 12 months.
         months = int(match[1]) * (1 if match[2] else 12)
@@ -124,8 +128,10 @@ class Rows:
     after: int = 0
     options: dict[str, Any] = field(default_factory=dict)
     unit: str | None = None
-    # Whether `time` was given as "record:timestamp", so that it cannot mean a field.
+    zone: str | None = None
+    # Whether `time` was given as "record:timestamp", so that it cannot mean a field, and whether it was omitted.
     is_record_time: bool = False
+    has_default_time: bool = False
     # How many earlier rows of each key a call receives, and the columns of that key.
     previous: int = 0
     by: list[str] = field(default_factory=list)
@@ -138,11 +144,10 @@ class Rows:
     @property
     def time_names(self) -> list[str]:
         """The names that the time column may have after `columns=`."""
-        columns = self.options.get("columns")
-        if columns is None:
-            bare = self.time.removeprefix("value.")
-            return [self.time] if bare in RECORD_COLUMNS else [self.time, bare]
-        return [name for name, source in columns.items() if source == self.time_source]
+        source = "record:timestamp" if self.is_record_time else self.time_source
+        if (columns := self.options.get("columns")) is None:
+            return [source, self.time.removeprefix("value.")]
+        return [name for name in columns if columns[name] == source]
 
     def previous_settings(self) -> list[Any]:
         """Return the settings that determine which previous rows are stored, and their columns."""
@@ -150,7 +155,7 @@ class Rows:
 
         schema = self.options["schema"]
         fields = None if schema is None else [f"{field.name} {field.type}" for field in pa.schema(schema)]
-        return [self.previous, self.by, self.options["columns"], fields, self.options["parse_dates"]]
+        return [self.previous, self.by, self.options["columns"], fields, self.options["parse_dates"] or False]
 
 
 @dataclass(frozen=True)
@@ -426,9 +431,36 @@ class Spec:
         return settings
 
     def times(self) -> dict[str, str]:
-        """Return the source time column of each `rows` input, followed by its unit unless that is milliseconds."""
-        units = {name: "" if rows.unit in (None, "ms") else f" in {rows.unit}" for name, rows in self.rows.items()}
-        return {name: rows.time_source + units[name] for name, rows in self.rows.items()}
+        """Return the source time column of each `rows` input, followed by its unit and zone unless they are the defaults."""
+        times = {}
+        for name, rows in self.rows.items():
+            details = [detail for detail in (rows.unit, rows.zone) if detail not in (None, "ms")]
+            times[name] = " in ".join([rows.time_source, *map(str, details)])
+        return times
+
+    def time_column(self, name: str) -> str:
+        """Return the source of an input's event time. Without a window, no field becomes the time by default."""
+        rows = self.rows[name]
+        prefers_record = rows.has_default_time and self.window is None and rows.time_source == "timestamp"
+        return "record:timestamp" if rows.is_record_time or prefers_record else rows.time_source
+
+    def date_fields(self, name: str) -> set[str]:
+        """Return the lowercase fields of an input whose ISO 8601 strings are parsed because the SQL names them."""
+        source = self.rows.get(name) or self.tables[name]
+        if self.sql is None or source.options["parse_dates"] is not None:
+            return set()
+
+        named = {*references_to(name, self.statements).columns}
+        if (selection := source.options["columns"]) is not None:
+            named = {selection[target].lower() for target in selection if target.lower() in named}
+        paths = {path.removeprefix("value.") for path in named}
+
+        # A table's key must match the record keys. A window parses its event time itself, and rejects invalid ones.
+        if isinstance(source, Table):
+            paths.discard(source_of(source.options, source.key).lower().removeprefix("value."))
+        elif self.window is not None:
+            paths.discard(self.time_column(name).lower().removeprefix("value."))
+        return paths | {path.partition(".")[0] for path in paths}
 
     def time_names(self) -> dict[str, str | None]:
         """Return the names that the inputs' time columns may have in a result, mapped to their units."""
@@ -438,7 +470,7 @@ class Spec:
         """Return the first input that reads the same records as the input `name`, and so rejects the same rows."""
 
         def identity(rows: Rows) -> list[Any]:
-            return [rows.topic, rows.time_source, rows.unit, rows.options | {"columns": None}]
+            return [rows.topic, rows.time_source, rows.unit, rows.zone, rows.options | {"columns": None}]
 
         return next(other for other, rows in self.rows.items() if identity(rows) == identity(self.rows[name]))
 

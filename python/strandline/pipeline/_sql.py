@@ -26,6 +26,10 @@ class Sql(NamedTuple):
     is_ordered: bool
     # The columns that the SQL can read, in lower case, or `None` if it may read any column.
     columns: frozenset[str] | None
+    # The lowercase names of the columns that a select list names or computes, as opposed to those that `*` supplies.
+    selected: frozenset[str]
+    # Whether the SQL uses `*`, and extra input columns would reach the result without changing it otherwise.
+    passes_rows: bool
 
 
 @lru_cache(maxsize=64)
@@ -52,8 +56,34 @@ def parsed(text: str) -> Sql:
         frozenset(statement_types),
         reads_windows,
         is_ordered,
-        syntax.columns(last_tree) if is_single_select and last_tree else None,
+        syntax.columns(syntax.nodes(last_tree)) if is_single_select and last_tree else None,
+        frozenset(_selected(last_tree)) if is_single_select else words,
+        is_single_select and _passes_rows(last_tree),
     )
+
+
+def _selected(tree: syntax.Node) -> Iterator[str]:
+    for node in syntax.nodes(tree):
+        for item in node.get("select_list", ()):
+            yield (item["alias"] or item.get("column_names", [""])[-1]).lower()
+            yield from (entry["key"].lower() for entry in item.get("replace_list", ()))
+            yield from (entry["value"].lower() for entry in item.get("rename_list", ()))
+
+
+def _passes_rows(tree: syntax.Node) -> bool:
+    nodes = [*syntax.nodes(tree)]
+    stars = []
+    for node in nodes:
+        is_distinct = node.get("type") == "DISTINCT_MODIFIER" and not node["distinct_on_targets"]
+        compares_rows = is_distinct or node.get("setop_all") is False or node.get("ref_type") == "NATURAL"
+        if compares_rows or node.get("setop_type") in ("EXCEPT", "INTERSECT"):
+            return False
+        if node.get("aggregate_handling") == "STANDARD_HANDLING" and not node["group_expressions"]:
+            stars += [item for item in node["select_list"] if item["class"] == "STAR" and not item["columns"]]
+
+    # Check that nothing else reads unnamed columns, such as COLUMNS(*) or a bare table name.
+    others = [node for node in nodes if not any(node is star for star in stars)]
+    return bool(stars) and syntax.columns(others) is not None
 
 
 @lru_cache(maxsize=64)
@@ -93,10 +123,17 @@ def _reads_windows(duckdb: Any, connection: Any, statements: list[str]) -> bool:
 
 def parse_all(texts: Iterable[str]) -> Sql:
     """Analyze several queries, and combine their properties."""
-    words, kinds, reads_windows, is_ordered, columns = zip(*map(parsed, texts), strict=True)
+    words, kinds, reads_windows, is_ordered, columns, selected, passes_rows = zip(*map(parsed, texts), strict=True)
     union = frozenset[str]().union
+    all_columns = None if None in columns else union(*columns)
     return Sql(
-        union(*words), union(*kinds), any(reads_windows), all(is_ordered), None if None in columns else union(*columns)
+        union(*words),
+        union(*kinds),
+        any(reads_windows),
+        all(is_ordered),
+        all_columns,
+        union(*selected),
+        any(passes_rows),
     )
 
 

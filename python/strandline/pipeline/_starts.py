@@ -175,8 +175,8 @@ def first_ranges(
     Offsets can be looked up only by record timestamp. If that is the event time, the ranges are extended to cover the
     whole first window and its margin.
     """
-    uses_record_time = all(rows.time_source == "timestamp" for rows in spec.rows.values())
-    if "start" in saved and spec.grid is not None and spec.sessions is None and uses_record_time:
+    can_align = "start" in saved and spec.sessions is None
+    if can_align and spec.grid is not None and all(readers[name].has_record_time() for name in spec.rows):
         begin = spec.grid.floor(saved["start"])
         ranges = {
             name: readers[name].bounds(_to_datetime(begin - rows.before), end) for name, rows in spec.rows.items()

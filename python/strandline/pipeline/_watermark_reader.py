@@ -81,5 +81,5 @@ def watermark_readers(spec: Spec, readers: dict[str, Reader]) -> dict[str, Water
 
     Watermarks do not apply to record timestamps, which only tell when a result was written.
     """
-    times = {name: rows.time_source for name, rows in spec.rows.items() if rows.time_source != "timestamp"}
+    times = {name: rows.time_source for name, rows in spec.rows.items() if not readers[name].has_record_time()}
     return {name: WatermarkReader(readers[name], column.removeprefix("value.")) for name, column in times.items()}

@@ -368,7 +368,7 @@ class Windows:
         for reason, problem in problems.items():
             if len(offsets := rows[OFFSET].filter(pc.and_(is_new, pc.equal(reasons, text(reason))))):
                 advice = f'pass errors="reject" to input {name!r} to write such records to {self.spec.rejected_topic}'
-                raise self._error_for(key, offsets[0].as_py(), f"{problem}: correct time= or unit=, or {advice}")
+                raise self._error_for(key, offsets[0].as_py(), f"{problem}: correct time=, unit= or zone=, or {advice}")
 
     def _require_open_windows(self, key: PartitionId, rows: pa.Table, reasons: Any) -> None:
         """Raise if a new row belongs to a closed window. Without `lateness`, no argument permits omitting it."""

@@ -15,6 +15,7 @@ from strandline._base.arrow import FALSE, integers, text
 from strandline._jobs import topics
 from strandline._jobs.log import State, StateFormat, StateLog
 from strandline._jobs.topic_configs import COMPACTED, DEFAULT_CONFIGS, TopicConfigs
+from strandline.pipeline._copying import RECORD_KEY, value_columns, without_hidden
 from strandline.pipeline._outputs import for_schema, record_timestamps, warn_of_float_keys
 from strandline.pipeline._partition_buffer import OFFSET, PARTITION, REASON, STAMP, TEXT, visible
 from strandline.pipeline._watermarks import retirement, topic_of
@@ -61,11 +62,12 @@ FORMAT = StateFormat[PipelineState](1)
 
 def rejections(name: str, topic: str, rows: pa.Table) -> pa.Table:
     """Build the records for the `NAME-rejected` topic from an input's rejected rows."""
-    row = visible(rows)
+    row = without_hidden(visible(rows))
     for index, column in enumerate(row.column_names):
         if TEXT + column in rows.column_names:
             row = row.set_column(index, column, rows[TEXT + column])
-    row = row.drop_columns([column for column in ("partition", "offset") if column in row.column_names])
+    for column in ("partition", "offset"):
+        row = row.drop_columns([name for name in (f"record:{column}", column) if name in row.column_names][:1])
 
     columns = {"input": pa.repeat(text(name), rows.num_rows), "topic": pa.repeat(text(topic), rows.num_rows)}
     columns |= {"partition": rows[PARTITION], "offset": rows[OFFSET], "reason": rows[REASON]}
@@ -200,7 +202,10 @@ class MicroBatchWriter(StateLog[PipelineState]):
             tombstone_column = None
 
         keys = spec.keys_of(topic)
-        options: dict[str, Any] = {"key": spec.key_of(topic), "tombstones": tombstone_column}
+        key = RECORD_KEY if RECORD_KEY in table.column_names else spec.key_of(topic)
+        options: dict[str, Any] = {"key": key, "tombstones": tombstone_column}
+        if isinstance(key, str) and pa.types.is_temporal(table[key].type):
+            options["key_format"] = "text"
         if tombstone_column is not None and pc.all(table[tombstone_column].fill_null(FALSE)).as_py():
             # A result with only tombstones may have only key columns, so do not derive the topic's schema from it.
             records = table.select([*keys, tombstone_column])
@@ -208,7 +213,7 @@ class MicroBatchWriter(StateLog[PipelineState]):
         else:
             warn_of_float_keys(table, keys)
             records = for_schema(table, spec.inferred_format(topic))
-            options["value"] = spec.value_of(topic, table.column_names)
+            options["value"] = spec.value_of(topic, value_columns(table))
             options |= {"value_format": spec.value_format, "schema": spec.schema_of(topic)}
 
         if (timestamps := record_timestamps(spec, topic, table)) is not None:

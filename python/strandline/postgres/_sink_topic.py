@@ -111,12 +111,14 @@ def _source_columns(context: SinkContext) -> list[str]:
     if upstream is not None and upstream.columns:
         return upstream.columns
 
-    metadata_columns = list(RECORD_COLUMNS)
-    if spec.value_format == "debezium":
-        metadata_columns += ["op", "source_time"]
+    change_columns = ["op", "source_time"] if spec.value_format == "debezium" else []
     with suppress(errors.KafkaError, ValueError):
         scan = context.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format))
-        return [name.removeprefix("value.") for name in scan.columns if name not in metadata_columns]
+        return [
+            name
+            for name, content in scan._native.columns
+            if content not in RECORD_COLUMNS and name not in change_columns
+        ]
     return []
 
 

@@ -197,7 +197,8 @@ class Scan(ScanConversions):
         Parameters
         ----------
         columns : str or list of str
-            Columns to keep, in output order.
+            Columns to keep, in output order. A name such as "timestamp" means the field if there is one, and
+            "record:timestamp" always means the record column.
 
         Returns
         -------
@@ -207,18 +208,20 @@ class Scan(ScanConversions):
         Raises
         ------
         ValueError
-            If a column does not exist, or a name is both a field and a record column. Write `value.NAME` or
-            `record:NAME` instead.
+            If a column does not exist.
         """
         names = _names(columns)
-        known = set(self.columns)
-        for name in known.intersection(names):
-            if f"value.{name}" in known and f"value.{name}" not in names:
-                raise ValueError(
-                    f"column {name!r} is ambiguous, because the records also have a field with that name: select "
-                    f'"value.{name}" for the field, or "record:{name}" for the record\'s own {name}'
-                )
-        return Scan(self._native.select([name if name in known else name.removeprefix("record:") for name in names]))
+        spellings = {}
+        for name, content in self._native.columns:
+            spellings[f"record:{name}" if name == content else f"value.{name}"] = name
+        sources = [name if name in self.columns else spellings.get(name, name) for name in names]
+        selected = self._native.select([*dict.fromkeys(sources)]).renamed([*zip(names, sources, strict=True)])
+
+        # As in `columns=`, a record column keeps its prefix only if the field is selected too.
+        short_names = {name: name.removeprefix("record:") for name in names}
+        return Scan(
+            selected.renamed([(name if short in names else short, name) for name, short in short_names.items()])
+        )
 
     def drop(self, columns: str | Sequence[str]) -> Scan:
         """Remove columns from the scan.

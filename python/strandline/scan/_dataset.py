@@ -19,7 +19,7 @@ from strandline.scan import _reading as reading
 from strandline.scan._bounds import narrow, of_pyarrow
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     import pyarrow.compute as pc
 
@@ -50,10 +50,9 @@ class _Guarded:
 class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stubs
     """A dataset backed by a scan. Each scanner rereads the records."""
 
-    def __init__(self, scan: NativeScan, final_check: Callable[[NativeScan], None] | None = None) -> None:
-        """Wrap a scan. `final_check` receives the records that a read has covered, and may raise before it ends."""
+    def __init__(self, scan: NativeScan) -> None:
+        """Wrap a scan."""
         self._scan = scan
-        self._final_check = final_check
 
     @property
     def schema(self) -> pa.Schema:
@@ -125,8 +124,6 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
                 matching = ds.dataset(batch).to_table(**scanner_options).to_batches()
                 # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
                 yield from matching or [pa.RecordBatch.from_pylist([], schema)]
-            if self._final_check is not None:
-                self._final_check(self._scan.over(scan, []))
 
         return _LazyResult(schema, batches())
 

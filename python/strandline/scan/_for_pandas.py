@@ -64,13 +64,9 @@ def to_frame(table: pa.Table, **options: Any) -> pd.DataFrame:
 def restore_dtypes(frame: pd.DataFrame, table: pa.Table, scan: NativeScan) -> pd.DataFrame:
     """Restore the pandas dtypes recorded in a declared schema's metadata, as `read_parquet` does."""
     metadata = json.loads(scan.declared_metadata("pandas") or "{}")
-    contents = dict(scan.columns)
     for column in metadata.get("columns", ()):
         name = column["field_name"]
-        # A value field that is named like a metadata column has the prefix `value.`.
-        if contents.get(name) == name and f"value.{name}" in contents:
-            name = f"value.{name}"
-        if name not in contents:
+        if name not in frame.columns:
             continue
 
         if isinstance(frame[name].dtype, pd.CategoricalDtype):

@@ -15,6 +15,15 @@ from strandline.scan import Scan
 Scanning = Callable[..., Scan]
 # The canonical names of the formats that decode a value into fields.
 STRUCTURED = ("json", "json-list", "connect", "schema", "debezium", "plain-avro", "plain-protobuf")
+# Selects all columns under names that never change their meaning: a field such as `timestamp` is `value.timestamp`.
+RECORD_FIRST_COLUMNS = (
+    "record:partition",
+    "record:offset",
+    "record:timestamp",
+    "record:key",
+    "value",
+    "record:headers",
+)
 
 
 def canonical(name: str) -> str:

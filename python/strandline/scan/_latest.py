@@ -22,9 +22,9 @@ _USE_REMAINING = 'pass start="earliest" (--start earliest on the command line) t
 
 
 def shaped(topic: Topic | DataDirTopic, records: NativeScan, **options: Any) -> Scan:
-    """Return a scan of an already selected set of records, with the formats and columns given in `options`."""
+    """Return a job's scan of an already selected set of records, with the formats and columns given in `options`."""
     start: Any = records
-    return topic.scan(start, **options)
+    return topic._job_scan(start, **options)
 
 
 def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, Any] | None) -> Scan:
@@ -40,10 +40,10 @@ def latest(topic: Topic | DataDirTopic, as_of: int | None, options: dict[str, An
     has_end = record_options.get("end") not in (None, "latest")
     skips_keyless = keys is not None or tolerates_errors(options)
     with Display():
-        selected = select(
+        selected: Any = select(
             topic, records, as_of, requires_all_keys=requires_all_keys, has_end=has_end, skips_keyless=skips_keyless
         )
-        return shaped(topic, selected, **options)
+        return topic.scan(selected, **options)
 
 
 def select(

@@ -206,17 +206,17 @@ def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.
 class Exported:
     """Exports a scan through the Arrow PyCapsule interface."""
 
-    __slots__ = ("_scan", "_views")
+    __slots__ = ("_views", "scan")
 
     def __init__(self, scan: NativeScan, views: bool) -> None:
         """Wrap a scan. With `views`, strings and bytes use view types unless the scan sets a layout."""
-        self._scan = scan
+        self.scan = scan
         self._views = views
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema in a capsule."""
-        return self._scan.schema(self._views)
+        return self.scan.schema(self._views)
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
         """Return the rows in a capsule."""
-        return self._scan.stream(requested_schema, self._views)
+        return self.scan.stream(requested_schema, self._views)

@@ -18,6 +18,7 @@ from pyspark.sql.pandas.types import from_arrow_schema, to_arrow_schema
 import strandline as sl
 from strandline.scan import _reading as reading
 from strandline.scan._ends import UncheckedEnds
+from strandline.scan._formats import RECORD_FIRST_COLUMNS
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -76,7 +77,9 @@ class _Request:
                 if field.name not in metadata_columns
             ]
             options["schema"] = pa.schema(fields)
-        return self.topic.scan(start, end, **options, **more)
+        # A stream's micro-batch may lack a declared field, which must not count as a misspelling.
+        create_scan = self.topic._job_scan if more.get("strict") else self.topic.scan
+        return create_scan(start, end, columns=RECORD_FIRST_COLUMNS, **options, **more)
 
     def partitions(self, scan: sl.Scan) -> list[Any]:
         count = int(self.options["splits"]) if "splits" in self.options else None

@@ -150,7 +150,7 @@ class View(BaseJob[ViewStatus]):
         A Protobuf or Avro definition decodes values that have no schema ID.
     key_schema : generated Protobuf class, str or dict, optional
         The Protobuf or Avro definition of keys that have no schema ID.
-    parse_dates : bool or list of str, default False
+    parse_dates : bool or list of str, default True
         Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
     errors : {"raise", "null", "column"}, default "raise"
         How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
@@ -196,13 +196,13 @@ class View(BaseJob[ViewStatus]):
         key_format: KeyReading = "auto",
         schema: ReadSchema | None = None,
         key_schema: ReadSchema | None = None,
-        parse_dates: bool | Sequence[str] = False,
+        parse_dates: bool | Sequence[str] | None = None,
         errors: Literal["raise", "null", "column"] = "raise",
         value_format: ValueFormat = "json",
         **tables: Any,
     ) -> None:
         """Validate the arguments without sending a request."""
-        from strandline._sql.query import options_and_tables
+        from strandline._sql.query import check_params, options_and_tables
 
         needs("duckdb", "a view", refuses_older=True)
         needs("pyarrow", "a view", refuses_older=True)
@@ -227,6 +227,7 @@ class View(BaseJob[ViewStatus]):
         if "partitions" in options:
             options["partitions"] = convert.numbers("partitions", options["partitions"])
         query_params = options.pop("params", None)
+        check_params(query_params)
 
         self._spec = ViewSpec(
             name=name,

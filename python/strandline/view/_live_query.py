@@ -106,7 +106,9 @@ class LiveQuery:
             elif name in used:
                 headers = query_columns.headers_of_given_scan(name, resolved, read, column_names)
                 references = syntax.references_to(duckdb, spec.text, read, name)
-                sources[name] = ScanSource(self._topic_of(name, table), table, headers, references)
+                sources[name] = ScanSource(
+                    self._topic_of(name, table), table, headers, references, spec.options.get("parse_dates")
+                )
 
         for name, source in sources.items():
             input_class = LatestRecords if source.is_keyed else AllRecords
@@ -190,10 +192,8 @@ class LiveQuery:
             self._definitions.pop(name, None)
             self._define_input(name, table.query())
             names.publish(self.database.connection, name, self.inputs)
-            if isinstance(table.source, TopicSource):
-                hints.reject_times_as_text(duckdb, self.spec.text, self.spec.params, [table.source.shape])
-                if name in self._possible_views:
-                    job_tables.reject_hidden_view(self._client, table.source.shape, self.known_topics)
+            if isinstance(table.source, TopicSource) and name in self._possible_views:
+                job_tables.reject_hidden_view(self._client, table.source.shape, self.known_topics)
 
     def _define_input(self, name: Name, query: str) -> None:
         if self._definitions.get(name) != query:
@@ -258,7 +258,7 @@ class LiveQuery:
     def _with_hints(self, error: duckdb.BinderException) -> duckdb.BinderException:
         """Return a binder error that also reports the inputs' decoding errors, and suggests fixes."""
         scans = [table.source.shape for table in self.inputs.values() if isinstance(table.source, TopicSource)]
-        advice = hints.for_binding(duckdb, self.spec.text, self.read, scans, scans, self.spec.options)
+        advice = hints.for_binding(self.read, scans, scans, self.spec.options)
         unique_advice = dict.fromkeys(advice)
         causes = [table.decoding_error for table in self.inputs.values() if table.decoding_error]
         return duckdb.BinderException("\n".join([str(error), *causes, *unique_advice]))

@@ -64,6 +64,9 @@ class MicroBatchLoop:
             log.check_compacted(self._spec.name)
         self._state["run"] = context.run_id
         self._type_changes = TypeChanges(self._state.get("input_types", {}))
+        self._is_legacy = "offsets" in self._state and not self._state.get("fields_first")
+        for table in query.inputs.values():
+            table.source.is_legacy = self._is_legacy
 
         log.commit(self._state)
         log.settle_all()
@@ -305,6 +308,7 @@ class MicroBatchLoop:
             "value_format": self._spec.value_format,
             "offsets": by_topic(offsets),
             "input_types": self._type_changes.expected_types,
+            "fields_first": not self._is_legacy,
             "mode": refresher.mode,
             "mode_reason": refresher.reason,
         }

@@ -11,7 +11,7 @@ import pyarrow as pa
 from strandline._base.arrow import empty_table
 from strandline._jobs.origins import topic_id
 from strandline._jobs.topic_configs import warn_of_skipped_check
-from strandline._schemas import for_scan, plain
+from strandline._schemas import plain
 from strandline._sql import query_columns
 from strandline.errors import OffsetOutOfRangeError, TopicAuthorizationFailedError
 from strandline.scan import Scan, _formats as formats, _latest as latest, _reading as reading
@@ -58,6 +58,8 @@ class Source(ABC):
         self.lacks_values = False
         # Whether a keyed input skips records without a key, instead of raising.
         self.skips_keyless = True
+        # Whether an earlier release started the view, which then keeps its column names and leaves dates as text.
+        self.is_legacy = False
         self._has_warned_of_configs = False
 
     @abstractmethod
@@ -129,12 +131,8 @@ class TopicSource(Source):
         self._start = None if is_keyed else start
         self._referenced_columns = referenced
         self._references = references
-        options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
-        self._options = options
-        self.skips_keyless = latest.tolerates_errors(options)
-        if isinstance(options.get("schema"), dict):
-            # A dict's field names would be checked against every micro-batch, which may lack optional fields.
-            self._options["schema"] = for_scan(options["schema"])
+        self._options = plain.resolve_options({"key_format": "auto", "value_format": "auto", **options})
+        self.skips_keyless = latest.tolerates_errors(self._options)
         self.partitions = self._options.pop("partitions", None)
 
         # The topic ID and offsets of a start that is not a time. It is resolved once, because "latest" would keep
@@ -143,7 +141,6 @@ class TopicSource(Source):
         # The log start offsets that `missing_records` has last accepted.
         self._accepted_starts: dict[int, int] = {}
         self.shape: NativeScan
-        self._rare_fields: query_columns.RareFields
         # Whether the types come from the values, rather than from a schema.
         self.is_inferred = False
         # "key" or "value" if that part has only been null so far, so that "auto" could not detect its format.
@@ -196,7 +193,7 @@ class TopicSource(Source):
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
         scan = partial(latest.shaped, self.topic, records)
-        options = self._options
+        options = {"parse_dates": not self.is_legacy, **self._options}
         detected = scan(**options)
 
         tolerates_errors = options.get("errors", "raise") != "raise"
@@ -209,10 +206,7 @@ class TopicSource(Source):
 
     def choose_columns(self, records: NativeScan, wanted: Collection[str] | None) -> None:
         """Choose the formats and the columns as `sql` does."""
-        scan = query_columns.with_headers(self._all_columns(records), self._referenced_columns)
-        scan = scan.renamed(query_columns.requested_prefixes(scan, self._referenced_columns))
-        scan = query_columns.disambiguated(scan, self._references)
-        self._rare_fields = query_columns.RareFields(scan, self._references)
+        scan = self._spelled(query_columns.with_headers(self._all_columns(records), self._referenced_columns))
         self.shape = reading.for_names(scan, wanted)
         query_columns.reject_other_case(self.shape, self._referenced_columns)
         self.is_inferred = scan.is_inferred
@@ -228,6 +222,10 @@ class TopicSource(Source):
         self._all_null_parts = [part for part in binary_parts if not self._has_non_null(records, part)]
         self.lacks_values = "value" in self._all_null_parts
 
+    def _spelled(self, scan: NativeScan) -> NativeScan:
+        record_first = query_columns.record_first_names(self._references) if self.is_legacy else []
+        return query_columns.spelled(scan, self._references, record_first)
+
     def _has_non_null(self, records: NativeScan, part: str) -> bool:
         """Return whether any record has a non-null `part`, which is "key" or "value"."""
         batches = latest.shaped(self.topic, records, columns=[part]).to_batches()
@@ -236,8 +234,7 @@ class TopicSource(Source):
     def widen(self, records: NativeScan) -> None:
         """Widen the column types to fit every value in these records."""
         if self.shape.is_inferred:
-            self.shape = self.shape.over(records, []).widened()
-            query_columns.reject_ambiguous(self.shape, self._references)
+            self.shape = self._spelled(self.shape.over(records, []).widened())
             query_columns.reject_other_case(self.shape, self._referenced_columns)
 
     def empty(self) -> pa.Table:
@@ -255,7 +252,7 @@ class TopicSource(Source):
         """Copy any selected position columns to their internal names, unless the input is keyed."""
         if self.is_keyed:
             return batch
-        for name, content in self.shape.columns:
+        for content, name in {content: name for name, content in self.shape.columns}.items():
             if content in _POSITIONS:
                 batch = batch.append_column(_POSITIONS[content], batch[name])
         return batch
@@ -264,7 +261,6 @@ class TopicSource(Source):
         """Yield a row for each record, adding `PARTITION`, `OFFSET` and `TIMESTAMP` unless the input is keyed."""
         if any(self._has_non_null(records, part) for part in self._all_null_parts):
             raise Outgrown
-        self._rare_fields.search(self.shape.over(records, []))
 
         reader = self._with_positions(records).batches(views=False, whole=True)
         for batch in reader:
@@ -276,11 +272,15 @@ class TopicSource(Source):
 class ScanSource(TopicSource):
     """An input defined by a scan, which supplies the topic, columns and start. The scan's end is ignored."""
 
-    def __init__(self, topic: Topic, scan: Scan, headers: Collection[str], references: TableReferences) -> None:
+    def __init__(
+        self, topic: Topic, scan: Scan, headers: Collection[str], references: TableReferences, parse_dates: Any
+    ) -> None:
         """Create a source from a scan and these header columns. It is keyed if the scan comes from `Topic.latest`."""
         state = scan._native.state()
         has_all_partitions = len(scan._ranges) == len(topic.scan(columns=["offset"])._ranges)
-        options = {} if has_all_partitions else {"partitions": list(scan._ranges)}
+        options: dict[str, Any] = {} if has_all_partitions else {"partitions": list(scan._ranges)}
+        if parse_dates is False:
+            options["parse_dates"] = False
         super().__init__(topic, None, options, headers, references, is_keyed=state["selection"] is not None)
 
         self._scan = scan
@@ -296,7 +296,8 @@ class ScanSource(TopicSource):
         return StartedRecords(_from_offsets(log, self._first_offsets), None)
 
     def _all_columns(self, records: NativeScan) -> NativeScan:
-        return self._scan._native.over(records, [])
+        scan = self._scan._native.over(records, [])
+        return scan.parsing_dates() if self._options.get("parse_dates", not self.is_legacy) else scan
 
 
 def _range_starts(scan: Scan) -> dict[int, int]:

@@ -1,14 +1,16 @@
-"""Stops a query when a numeric or temporal input column becomes text, which changes the meaning of `max` and `<`."""
+"""Stops a query when an input column changes its meaning: it becomes text, or a field takes over its name."""
 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import duckdb
 import pyarrow as pa
 
-from strandline._sql import hints
+from strandline._jobs.topics import RECORD_COLUMNS
+from strandline._sql import syntax
+from strandline._sql.hints import became_field
 from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, JobSource, TopicSource
 
 if TYPE_CHECKING:
@@ -26,7 +28,7 @@ class TypeChanges:
 
     def __init__(self, saved: dict[str, dict[str, str]]) -> None:
         """Start from the expected types of the last checkpoint."""
-        # "numeric" or "temporal", by input and column. An inferred column keeps its entry while it is text.
+        # "numeric", "temporal" or "record", by input and column. An inferred column keeps its entry while it is text.
         self.expected_types = saved
         self._load_count = 0
 
@@ -51,19 +53,40 @@ class TypeChanges:
 
         previous = self.expected_types.get(table, {})
         expected = {}
+        contents = dict(source.shape.columns) if isinstance(source, TopicSource) else {}
         query_input.has_degraded_types = False
         for parts, data_type in _leaves(fields):
             path = ".".join(parts)
-            if _is_numeric(data_type) or pa.types.is_temporal(data_type):
+            if contents.get(parts[0]) in RECORD_COLUMNS:
+                expected[parts[0]] = "record"
+            elif previous.get(parts[0].lower()) == "record" and parts[0].lower() in RECORD_COLUMNS:
+                raise ValueError(became_field(table, parts[0]))
+            elif _is_numeric(data_type) or pa.types.is_temporal(data_type):
                 expected[path] = "numeric" if _is_numeric(data_type) else "temporal"
             elif path in previous and data_type in _TEXT_TYPES:
-                if (is_inferred or is_view) and hints.is_used_without_cast(duckdb, query.spec.text, parts):
+                if (is_inferred or is_view) and _is_used_without_cast(query.spec.text, parts):
                     raise ValueError(_became_text(table, path, previous[path], is_inferred=is_inferred))
                 # Removing the offending rows can restore an inferred type, so keep expecting it.
                 if is_inferred:
                     expected[path] = previous[path]
                     query_input.has_degraded_types = True
         return expected
+
+
+def _is_used_without_cast(query: str, path: Name) -> bool:
+    """Return whether a query names a column, or the struct or list that contains it, and never casts it."""
+    # The tokens, in which a dotted name is a tuple of its lowercase parts.
+    terms: list[Any] = ["", ""]
+    for token in syntax.tokens(duckdb, query):
+        if token.is_word and terms[-1] == "." and isinstance(terms[-2], tuple):
+            terms[-2:] = [(*terms[-2], token.text.lower())]
+        else:
+            terms.append((token.text.lower(),) if token.is_word else token.text)
+
+    prefixes = [tuple(map(str.lower, path[:length])) for length in range(1, len(path) + 1)]
+    uses = [index for index, term in enumerate(terms) if any(term[-len(prefix) :] == prefix for prefix in prefixes)]
+    casts = ([("cast",), "("], [("try_cast",), "("])
+    return bool(uses) and not any(terms[use + 1 : use + 2] == ["::"] or terms[use - 2 : use] in casts for use in uses)
 
 
 def _became_text(table: str, column: str, previous_kind: str, *, is_inferred: bool) -> str:

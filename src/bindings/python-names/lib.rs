@@ -79,7 +79,7 @@ names! {
     export = "strandline.export": Export;
     extension = "strandline._strandline": Client, DataDirTopic, Topic, __file__;
     find = "strandline._find": find;
-    frames = "strandline._sending.frames": checked, exported;
+    frames = "strandline._sending.frames": checked, exported, record_columns;
     gevent = "strandline._base.gevent": hub_scheduler;
     group = "strandline.group": Group;
     html = "strandline._base.html": console, message;

@@ -122,7 +122,18 @@ struct Read {
 
 impl Read {
     fn new(data: &Bound<'_, PyAny>, spec: &TableSpec) -> PyResult<Read> {
-        let (batches, options) = spec.apply(arrow_input::import(data, spec)?)?;
+        let mut spec = spec.clone();
+        let (record_columns, raw_value): (Vec<String>, Option<String>) =
+            names::frames::record_columns.call(data.py(), (data,))?.extract()?;
+        spec.options.set_record_columns(record_columns);
+        if let Some(column) = raw_value
+            && spec.format == "json"
+            && matches!(spec.options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
+        {
+            spec.options.value = KeyOrValueColumnMapping::Column(column);
+        }
+
+        let (batches, options) = spec.apply(arrow_input::import(data, &spec)?)?;
         Ok(Read { batches, options, values: None })
     }
 

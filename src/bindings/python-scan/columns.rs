@@ -18,11 +18,12 @@ pub(crate) fn columns(given: &Bound<'_, PyAny>) -> PyResult<Vec<(String, String)
         Ok(dict) => dict.iter().map(|(name, column)| Ok((name.extract()?, column.extract()?))).collect(),
         Err(_) => {
             let names: Vec<String> = given.try_iter()?.map(|name| name?.extract()).collect::<PyResult<_>>()?;
-            // Strip the prefixes. A field keeps `value.` if its short name would clash with another selected column.
-            let is_taken = |short: &str| names.iter().any(|other| other.trim_start_matches("record:") == short);
+            // Strip each prefix, unless the short name would clash with another selected column.
+            let is_selected = |source: &str| names.iter().any(|other| other == source);
             let named = |name: &String| {
-                let short_field = name.strip_prefix("value.").filter(|short| !is_taken(short));
-                (short_field.or(name.strip_prefix("record:")).unwrap_or(name).to_owned(), name.clone())
+                let field = name.strip_prefix("value.").filter(|short| !is_selected(&format!("record:{short}")));
+                let short = field.or(name.strip_prefix("record:")).filter(|short| !is_selected(short));
+                (short.unwrap_or(name).to_owned(), name.clone())
             };
             Ok(names.iter().map(named).collect())
         }

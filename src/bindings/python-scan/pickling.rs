@@ -21,6 +21,7 @@ use strandline_protocol::ErrorCode;
 use strandline_python_runtime as runtime;
 use strandline_python_runtime::errors;
 use strandline_python_source::ClusterSource;
+use strandline_scan::projection::NameClaim;
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
 use strandline_scan::source::SharedScanSource;
 use strandline_scan::{
@@ -96,6 +97,7 @@ pub(crate) fn write<'py>(
         }
     }
     dict.set_item("columns", columns)?;
+    dict.set_item("claims", Vec::from_iter(scan_schema.claims.iter().map(|claim| (&claim.column, &claim.field))))?;
 
     dict.set_item("paths", scan_schema.paths.iter().map(|path| (path.field, path.names.clone())).collect::<Vec<_>>())?;
     dict.set_item("header_columns", scan_schema.header_columns.iter().map(HeaderColumn::source).collect::<Vec<_>>())?;
@@ -161,7 +163,9 @@ pub(crate) fn read(py: Python<'_>, dict: &Bound<'_, PyDict>) -> PyResult<Restore
     let key_json: Option<Vec<u8>> = optional(dict, "key_json")?;
     let paths: Vec<(usize, Vec<String>)> = item(dict, "paths")?;
     let header_columns: Vec<String> = item(dict, "header_columns")?;
+    let claims: Vec<(String, String)> = optional(dict, "claims")?.unwrap_or_default();
     let scan_schema = ScanSchema {
+        claims: claims.into_iter().map(|(column, field)| NameClaim { column, field }).collect(),
         header_columns: header_columns.iter().filter_map(|source| HeaderColumn::parse(source)).collect(),
         is_json_list: item(dict, "is_json_list")?,
         paths: paths.into_iter().map(|(field, names)| FieldPath { field, names }).collect(),

@@ -43,15 +43,14 @@ macro_rules! queryable {
             ///     definition decodes values that have no schema ID.
             /// key_schema : generated Protobuf class, str or dict, optional
             ///     The Protobuf or Avro definition of keys that have no schema ID.
-            /// parse_dates : bool or list of str, default False
-            ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps. Unparsed dates are
-            ///     compared with strings lexicographically, which emits a warning.
+            /// parse_dates : bool or list of str, default True
+            ///     Parse JSON fields that contain only ISO 8601 strings as dates or timestamps.
             ///     A list, such as `["at", "meta.seen"]`, selects the fields to parse.
             /// errors : {"raise", "null", "column"}, default "raise"
             ///     Whether an undecodable value raises an error, becomes null, or is reported in an `error` column.
             /// **tables : Scan, Topic, DataFrame or pyarrow.Table
-            ///     Additional tables, available in the query under their keyword names. A `Scan` keeps its own read
-            ///     options.
+            ///     Additional tables, available in the query under their keyword names. A `Scan` keeps the read
+            ///     options that you passed to it.
             ///
             /// Returns
             /// -------
@@ -78,7 +77,7 @@ macro_rules! queryable {
             #[pyo3(
                 signature = (query, *, start=None, end=None, **tables),
                 text_signature = "($self, query, *, params=None, start=None, end=None, partitions=None, columns=None, \
-                    key_format='auto', value_format='auto', schema=None, key_schema=None, parse_dates=False, errors='raise', **tables)"
+                    key_format='auto', value_format='auto', schema=None, key_schema=None, parse_dates=True, errors='raise', **tables)"
             )]
             fn sql<'py>(
                 slf: &Bound<'py, Self>,

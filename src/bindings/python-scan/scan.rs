@@ -23,6 +23,7 @@ use strandline_python_runtime as runtime;
 use strandline_python_runtime::{ProcessLocal, convert, errors};
 use strandline_python_source::failure::FailureCheck;
 use strandline_scan::formats::{DetectedParts, SchemaLookup};
+use strandline_scan::projection::NameClaim;
 use strandline_scan::scan::INFERRED_FROM;
 use strandline_scan::schema::SchemaOrigin;
 use strandline_scan::{
@@ -50,6 +51,7 @@ pub fn make<'py>(
 ) -> PyResult<Bound<'py, PyAny>> {
     let is_key_omitted = given.key.is_none();
     let is_value_omitted = given.value.is_none();
+    let is_parse_dates_omitted = given.parse_dates.is_none();
     let range_check = RangeCheck::new(origin, given.strict);
     let ResolvedScan { scan, is_auto_binary: auto, min_positions: least, start_group, .. } =
         resolve_scan(py, origin, topic, given)?;
@@ -59,7 +61,7 @@ pub fn make<'py>(
         _ => None,
     };
     let parts = DetectedParts { keys: is_key_omitted, values: is_value_omitted && scan.scan_schema().json.is_none() };
-    let omitted_formats = Some(OmittedFormats { parts, catalog: origin.catalog()? });
+    let omitted_formats = Some(OmittedFormats { parts, is_parse_dates_omitted, catalog: origin.catalog()? });
 
     let native = NativeScan {
         tracker: group.is_some().then(|| ReadTracker::new(&scan)),
@@ -83,6 +85,7 @@ pub fn make<'py>(
 #[derive(Clone)]
 struct OmittedFormats {
     parts: DetectedParts,
+    is_parse_dates_omitted: bool,
     catalog: SchemaLookup,
 }
 
@@ -278,12 +281,22 @@ impl NativeScan {
         self.reshaped(scan_schema)
     }
 
-    /// Return the same scan with some columns renamed. `names` maps old names to new names.
-    fn renamed(&self, mut names: BTreeMap<String, String>) -> PyResult<NativeScan> {
+    /// Return the same scan with other column names. Each pair is a new name and the column that it refers to. With
+    /// `ignores_case`, a later field such as `Offset` also takes over the record column `offset`.
+    #[pyo3(signature = (names, ignores_case=false))]
+    fn renamed(&self, names: Vec<(String, String)>, ignores_case: bool) -> PyResult<NativeScan> {
         let mut scan_schema = self.scan.get()?.scan_schema().clone();
-        for (name, _) in &mut scan_schema.columns {
-            if let Some(new_name) = names.remove(name) {
-                *name = new_name;
+        let contents: BTreeMap<String, ScanColumn> = std::mem::take(&mut scan_schema.columns).into_iter().collect();
+        scan_schema.claims.retain(|claim| names.iter().any(|(new, old)| *new == claim.column && new == old));
+        scan_schema.columns.extend(names.into_iter().filter_map(|(new, old)| Some((new, *contents.get(&old)?))));
+
+        for NameClaim { column, field } in if ignores_case { scan_schema.claims.clone() } else { Vec::new() } {
+            for field in [field.to_uppercase(), field[..1].to_uppercase() + &field[1..]] {
+                let is_known = scan_schema.json.as_ref().is_some_and(|json| json.column_with_name(&field).is_some());
+                let claim = NameClaim { column: column.clone(), field };
+                if !is_known && !scan_schema.claims.contains(&claim) {
+                    scan_schema.claims.push(claim);
+                }
             }
         }
         self.reshaped(scan_schema)
@@ -310,7 +323,7 @@ impl NativeScan {
     /// Return the same rows for a person, with the format "auto" in place of each that was not named; this reads them.
     fn displayed(&self, py: Python<'_>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
-        let Some(OmittedFormats { parts, catalog }) = self.omitted_formats.clone() else {
+        let Some(OmittedFormats { parts, catalog, .. }) = self.omitted_formats.clone() else {
             return Ok(self.with_scan(scan));
         };
         let shown = work::run(py, move || scan.displayed(parts, &catalog))?;
@@ -366,10 +379,19 @@ impl NativeScan {
         Ok(found.map(|format| format.name()))
     }
 
-    /// Return the path of each column, or field within one, that is text and that `parse_dates` would make a time.
-    fn unparsed_dates(&self, py: Python<'_>) -> PyResult<Vec<Vec<String>>> {
+    /// Return the same scan with `parse_dates=True`, unless it was created with that argument.
+    fn parsing_dates(&self, py: Python<'_>) -> PyResult<NativeScan> {
+        let mut scan = self.readable()?.clone();
+        if self.omitted_formats.as_ref().is_some_and(|omitted| omitted.is_parse_dates_omitted) {
+            scan = work::run(py, move || scan.parsing_dates())?;
+        }
+        self.reshaped(scan.scan_schema().clone())
+    }
+
+    /// Return the same scan with the fields of all records in its topic; this reads them.
+    fn widened_to_topic(&self, py: Python<'_>) -> PyResult<NativeScan> {
         let scan = self.readable()?.clone();
-        work::run(py, move || scan.unparsed_dates())
+        Ok(self.with_scan(work::run(py, move || scan.widened_to_topic())?))
     }
 
     /// Return a scan that has all rows before this time in milliseconds, and decodes as few others as it can.

@@ -95,8 +95,8 @@ macro_rules! scannable {
             ///     dotted path such as `"meta.at"` selects a nested field, unless a field has that exact name.
             ///     If a requested field is not in the records sampled for schema inference, all records are
             ///     searched for it. `"header:NAME"` selects the last header with that name as text, and
-            ///     `"header_bytes:NAME"` selects it as bytes. If a field has the name of a default column, select
-            ///     `"value.NAME"` or `"record:NAME"`.
+            ///     `"header_bytes:NAME"` selects it as bytes. A name such as `"timestamp"` means the field if there
+            ///     is one. `"record:timestamp"` always means the record column.
             /// headers : bool, default True
             ///     Include the `headers` column. Disable this for operations that do not support list columns, such
             ///     as CSV export or `drop_duplicates` in pandas.
@@ -109,8 +109,8 @@ macro_rules! scannable {
             ///     - `"binary"` or `"text"`: raw bytes or UTF-8 strings.
             ///     - `"int16"`, `"int32"`, `"int64"`, `"float32"` or `"float64"`: big-endian numbers, as written by
             ///       Kafka's serializers.
-            ///     - `"json"`: one column per field. A field with the same name as a default column gets a prefix,
-            ///       as in `value.timestamp`. Integers keep full precision, and fields of mixed types become
+            ///     - `"json"`: one column per field. A default column with the same name as a field gets a prefix,
+            ///       as in `record:timestamp`. Integers keep full precision, and fields of mixed types become
             ///       strings.
             ///     - `"schema"` (aliases `"avro"` and `"protobuf"`): Avro, Protobuf or JSON Schema, decoded using
             ///       the schema registry. Produces one column per field, across all schema versions.

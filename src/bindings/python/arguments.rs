@@ -25,6 +25,12 @@ impl Convert {
         kinds::duration(name, value).map(|duration| duration.as_secs_f64())
     }
 
+    /// Return a time in milliseconds since 1970.
+    #[staticmethod]
+    fn timestamp(value: &Bound<'_, PyAny>) -> PyResult<i64> {
+        convert::timestamp(value)
+    }
+
     /// Return a size in bytes.
     #[staticmethod]
     fn size(name: &str, value: &Bound<'_, PyAny>) -> PyResult<i64> {

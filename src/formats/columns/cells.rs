@@ -265,6 +265,10 @@ impl Column {
     #[inline(never)]
     fn read_with_conversion(&mut self, json: &mut Reader<'_>, notes: &mut Notes) -> Option<()> {
         let value = json.skip()?;
+        // pandas marks a missing value of any type with NaN, which `json.dumps` writes without quotes.
+        if value == b"NaN" && !self.kind.is_numeric() && !self.kind.is_null() {
+            return self.null(notes);
+        }
         if self.unit_problem(value).is_some() || self.convert(value, notes).is_none() {
             return self.push_mismatch(value, json, notes);
         }

@@ -70,6 +70,8 @@ struct Kind {
     keeps_shape: bool,
     has_negative: bool,
     has_string: bool,
+    /// Whether a value was `NaN`, which is not part of `joined_type` until the inference finishes.
+    has_nan: bool,
     dates: Dates,
     /// Whether an integer was written as `2.0` or `1e3`, which is how most encoders write doubles.
     has_point: bool,
@@ -159,6 +161,8 @@ impl Inference {
             self.root.keep_dates_at(&paths);
         }
 
+        self.root.join_nans();
+
         // A sparse struct with more cells than this is treated as a map. A sample gets its share of the fixed
         // allowance.
         let max_cells = (CELLS_PER_BYTE * self.bytes).max(FREE_CELLS * self.rows / rows.max(self.rows).max(1));
@@ -212,7 +216,9 @@ impl Kind {
     /// Observes a value at nesting depth `level`.
     fn observe(&mut self, value: &[u8], level: usize, parses_dates: bool) {
         let mut value_type = Type::of_value(value).unwrap_or(Type::Json);
+        self.has_nan |= value == b"NaN";
         match value_type {
+            _ if value == b"NaN" => return,
             _ if self.keeps_shape && value_type != self.joined_type => return,
             // Ignore a string with invalid UTF-8, so that it does not change the type inferred from the other values.
             Type::Text if self.joined_type != Type::Text && is_unreadable(value) => return,
@@ -282,6 +288,15 @@ impl Kind {
             let nested: Vec<&str> = nested.collect();
             field.kind.keep_dates_at(&nested);
         }
+    }
+
+    /// Counts `NaN` as a float among numbers, or if there is no other value. Elsewhere it marks a missing value.
+    fn join_nans(&mut self) {
+        if self.has_nan && matches!(self.joined_type, Type::Unknown | Type::Small | Type::Long | Type::Unsigned) {
+            self.joined_type = join_json(self.joined_type, Type::Double).unwrap_or(Type::Json);
+        }
+        let fields = self.fields.iter_mut().map(|field| &mut field.kind);
+        self.item.as_deref_mut().into_iter().chain(fields).for_each(Kind::join_nans);
     }
 
     fn has_too_many_names(&self) -> bool {

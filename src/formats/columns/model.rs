@@ -38,6 +38,11 @@ pub(crate) fn default_json(field: &Field) -> Option<&str> {
     field.metadata().get(DEFAULT).map(String::as_str)
 }
 
+/// Returns whether a field that no record contains is null without notice: it is not required, and has no other default.
+pub fn is_null_if_absent(field: &Field) -> bool {
+    !field.metadata().contains_key(REQUIRED) && matches!(default_json(field), None | Some("null"))
+}
+
 /// Returns a field's default as a one-element array, with 32-bit offsets for strings and binary data.
 pub fn default_cell(field: &Field) -> Option<ArrayRef> {
     default_json(field)?;

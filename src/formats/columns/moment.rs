@@ -1,10 +1,11 @@
 //! Losslessly parses dates, times and durations from JSON strings.
 //!
 //! Each function returns `None` for an invalid string, or for a value that the target unit cannot represent exactly. A
-//! time without a zone is interpreted as UTC, regardless of the column's time zone.
+//! time without an offset is in the column's time zone, or else in UTC.
 
 use arrow_cast::parse::string_to_time_nanoseconds;
 use arrow_schema::TimeUnit;
+use jiff::tz::{Offset, TimeZone};
 use strandline_common::datetime;
 
 use crate::types::per_second;
@@ -31,6 +32,27 @@ fn has_at_most_nanosecond_precision(text: &str) -> bool {
 /// Parses a timestamp like `2013-01-01T05:00:00Z`.
 pub(crate) fn timestamp(text: &str, unit: TimeUnit) -> Option<i64> {
     convert_exact(datetime::parse_nanos(text)?, nanos(unit))
+}
+
+/// Looks up an Arrow time zone, which is an IANA name or an offset such as `+02:00`.
+pub(crate) fn zone(name: &str) -> Option<TimeZone> {
+    match datetime::parse_nanos(&format!("1970-01-01T00:00{name}")) {
+        Some(nanos) => Some(TimeZone::fixed(Offset::from_seconds((-nanos / NANOS).try_into().ok()?).ok()?)),
+        None => TimeZone::get(name).ok(),
+    }
+}
+
+/// Like [`timestamp`], for a column in `zone`, which is `None` if the zone is unknown. A local time that occurs twice
+/// means its first occurrence.
+pub(crate) fn zoned_timestamp(text: &str, unit: TimeUnit, zone: Option<&TimeZone>) -> Option<i64> {
+    let instant = datetime::parse_iso(text).filter(|instant| instant.is_exact)?;
+    if instant.has_zone {
+        return convert_exact(instant.nanos, nanos(unit));
+    }
+    let seconds = instant.nanos.div_euclid(NANOS).try_into().ok()?;
+    let local = TimeZone::UTC.to_datetime(jiff::Timestamp::from_second(seconds).ok()?);
+    let offset = seconds - zone?.to_timestamp(local).ok()?.as_second();
+    convert_exact(instant.nanos - i128::from(offset) * NANOS, nanos(unit))
 }
 
 /// Parses a date as days since 1970; returns `None` if it has a time of day.

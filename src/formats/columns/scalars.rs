@@ -97,6 +97,10 @@ pub(crate) fn parser(kind: &DataType, rules: Rules) -> Option<Parse> {
                 move |text: &[u8]| i256::from_string(&NumberParts::parse(text)?.scaled(scale.into(), digits.into())?);
             Parse::new(decimal, move |text| decimal(text.as_bytes()))
         }
+        Timestamp(unit, Some(ref name)) if &**name != "UTC" => {
+            let zone = moment::zone(name);
+            Parse::new(parse_epoch_number, move |text| moment::zoned_timestamp(text, unit, zone.as_ref()))
+        }
         Timestamp(unit, _) => Parse::new(parse_epoch_number, move |text| moment::timestamp(text, unit)),
         Date32 => Parse::new(parse_epoch_number, moment::days),
         Date64 => Parse::new(integer, move |text| moment::timestamp(text, TimeUnit::Millisecond)),

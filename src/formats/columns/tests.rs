@@ -446,7 +446,7 @@ fn decoder_accepts_bom_nan_and_infinity() {
     assert_eq!(format!("{read:?}"), "[Some(1.0), Some(NaN), Some(-inf), None, Some(2.0)]");
     assert_eq!(decoded.bad_values.iter().map(|bad| bad.row).collect::<Vec<_>>(), [3]);
     let text = decode(single_column_schema(DataType::Utf8), &values.map(Some));
-    assert_eq!(text.columns[0].as_string::<i32>().value(1), "NaN");
+    assert!(text.columns[0].is_null(1));
 }
 
 /// A JSON value that stores numbers as their original text.

@@ -313,7 +313,7 @@ impl TopicScan {
 
         // Select the same columns again, so that a decoded value expands into its fields.
         let with_source =
-            |(name, column): &(String, ScanColumn)| Some((name.clone(), scan_schema.record_source(*column)?));
+            |(name, column): &(String, ScanColumn)| Some((name.clone(), scan_schema.record_source(name, *column)?));
         let sources: Vec<_> = self.scan_schema.columns.iter().filter_map(with_source).collect();
         self.with_shape(scan_schema.choose(Some(&sources))?)
     }

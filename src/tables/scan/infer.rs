@@ -41,32 +41,25 @@ impl TopicScan {
         Ok(schema)
     }
 
-    /// Returns the paths of the string columns and nested fields that [`DateFields::All`] would parse as dates or
-    /// timestamps. This reads a sample.
+    /// Returns a copy of the scan that parses dates, like one created with [`DateFields::All`]. This reads a sample.
     ///
     /// # Errors
     /// The errors of [`TopicScan::infer_json`].
-    pub fn unparsed_dates(&self) -> Result<Vec<Vec<String>>, ScanError> {
-        let scan_schema = &self.scan_schema;
-        let is_inferred_json = scan_schema.schemas.is_none() && scan_schema.inferred != SchemaOrigin::No;
-        if !is_inferred_json || scan_schema.date_fields != DateFields::None {
-            return Ok(Vec::new());
+    pub fn parsing_dates(&self) -> Result<TopicScan, ScanError> {
+        if self.scan_schema.schemas.is_some() || self.scan_schema.inferred == SchemaOrigin::No {
+            return Ok(self.clone());
         }
-        let Some(known) = &scan_schema.json else { return Ok(Vec::new()) };
+        let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..self.scan_schema.clone() })?;
+        let found = parsing.known_fields_first(&parsing.infer_json(INFERRED_FROM)?);
+        parsing.with_shape(parsing.scan_schema.widened(found))
+    }
 
-        let parsing = self.with_shape(ScanSchema { date_fields: DateFields::All, ..scan_schema.clone() })?;
-        let names = known.fields().iter().map(|field| field.name().as_str());
-        // The known fields keep their indexes, so the columns stay valid.
-        let found = parsing.infer(&self.sample(INFERRED_FROM as u64), Inference::new(names), 0)?;
-        let parsed = ScanSchema { json: Some(Arc::new(found)), ..scan_schema.clone() };
-
-        let mut paths = Vec::new();
-        for (column, (_, content)) in parsed.schema().fields().iter().zip(&scan_schema.columns) {
-            if scan_schema.field_of(*content).is_some() {
-                add_dates(column.data_type(), &[column.name().clone()], &mut paths);
-            }
-        }
-        Ok(paths)
+    /// Returns a copy of the scan with the fields of every record in the topic, even outside its ranges.
+    ///
+    /// # Errors
+    /// The errors of [`TopicScan::widened`].
+    pub fn widened_to_topic(&self) -> Result<TopicScan, ScanError> {
+        self.with_shape(self.whole_topic()?.with_shape(self.scan_schema.clone())?.widened()?.scan_schema)
     }
 
     /// Checks that each value is null or a JSON object.
@@ -260,17 +253,4 @@ impl ScanSchema {
 
 fn key_type(key: &FieldRef) -> DataType {
     if settles(key) { settled(key.data_type()) } else { key.data_type().clone() }
-}
-
-/// Appends to `paths` the path of every date and timestamp within `kind`. `path` is the path of `kind` itself.
-fn add_dates(kind: &DataType, path: &[String], paths: &mut Vec<Vec<String>>) {
-    match kind {
-        DataType::Date32 | DataType::Timestamp(..) => paths.push(path.to_vec()),
-        DataType::Struct(fields) => {
-            for field in fields {
-                add_dates(field.data_type(), &[path, std::slice::from_ref(field.name())].concat(), paths);
-            }
-        }
-        _ => {}
-    }
 }

@@ -121,7 +121,7 @@ impl OutgrownParts {
         // returned.
         let converted: Option<Vec<_>> = fitting.into_iter().map(|batch| widen_batch(&batch, &schema)).collect();
         let converted = match converted {
-            Some(converted) if has_all_rows => converted,
+            Some(converted) if has_all_rows && scan.scan_schema.displaced_column(&scan_schema).is_none() => converted,
             _ => return Ok(Widening::TypesOnly(widened)),
         };
 

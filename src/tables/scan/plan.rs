@@ -83,6 +83,8 @@ pub struct ArrowProduceOptions {
     pub tombstones: Option<String>,
     /// Whether schemaless JSON encodes non-finite numbers as `NaN` and `Infinity`.
     pub allow_nan: bool,
+    /// The columns that a scan took from the records themselves, which the default value omits.
+    pub record_columns: Vec<String>,
 }
 
 /// A column that is stored only as the record timestamp.
@@ -110,9 +112,6 @@ pub struct ArrowProducePlan {
     pub(super) is_declared: bool,
     /// The timestamp column, if the key and value do not also store it.
     pub(super) only_timestamp: Option<TimestampOnlyColumn>,
-    /// A record column name, such as `timestamp`, if the default value includes both that column and `value.<name>`.
-    /// This triggers a warning, because the record column then takes the original name of the `value.<name>` field.
-    pub(super) shadowing_column: Option<&'static str>,
     /// For values with an inferred schema: a warning about a column whose original types were lost when a scan read it
     /// as text.
     pub(super) untyped_warning: Option<String>,
@@ -151,6 +150,20 @@ pub(super) enum CellToBytesConversion {
 }
 
 impl ArrowProduceOptions {
+    /// Adapts the options to a scan with these record columns. To copy a part of each record, as in
+    /// `timestamp="timestamp"`, its name means the record column even if a field has that name.
+    pub fn set_record_columns(&mut self, record_columns: Vec<String>) {
+        let key = if let KeyOrValueColumnMapping::Column(name) = &mut self.key { Some(name) } else { None };
+        let partition = if let PartitioningStrategy::Column(name) = &mut self.partition { Some(name) } else { None };
+        for name in [key, partition, self.timestamp.as_mut(), self.headers.as_mut()].into_iter().flatten() {
+            let bare = name.trim_start_matches("record:");
+            if let Some(column) = record_columns.iter().find(|column| column.trim_start_matches("record:") == bare) {
+                name.clone_from(column);
+            }
+        }
+        self.record_columns = record_columns;
+    }
+
     /// Returns the names of the columns that are excluded from the default value because they have another role.
     pub fn used(&self) -> HashSet<&String> {
         let mut used = HashSet::new();
@@ -164,6 +177,7 @@ impl ArrowProduceOptions {
         }
         used.extend(&self.headers);
         used.extend(&self.tombstones);
+        used.extend(&self.record_columns);
         if let PartitioningStrategy::Column(name) = &self.partition {
             used.insert(name);
         }
@@ -261,16 +275,10 @@ impl ArrowProducePlan {
             }
             _ => None,
         };
-        let is_in_value = |name: &str| {
-            matches!(options.value, KeyOrValueColumnMapping::Rest | KeyOrValueColumnMapping::RestAndKey)
-                && default_value_columns.iter().any(|column| column == name)
-        };
 
         Ok(ArrowProducePlan {
             untyped_warning: None,
             declaration_hint: None,
-            shadowing_column: record_column_names()
-                .find(|name| is_in_value(name) && is_in_value(&format!("value.{name}"))),
             key,
             value,
             tombstones: tombstones.transpose()?,
@@ -371,7 +379,7 @@ fn record_column_names() -> impl Iterator<Item = &'static str> {
     ScanColumn::ALL.into_iter().chain([ScanColumn::Error]).map(|column| column.name())
 }
 
-/// Returns the field name that each column gets in the value. A scan exposes a field named `timestamp` as the column
+/// Returns the field name that each column gets in the value. A query can select a field named `timestamp` as
 /// `value.timestamp`, so such prefixes are stripped again, unless another column already has the unprefixed name.
 pub(super) fn names_in_value(columns: &[Field]) -> Vec<String> {
     let is_record_column = |name: &&str| record_column_names().any(|own| own == *name);
@@ -398,7 +406,6 @@ fn json_object_plan(
     }
 
     let mut fields: Vec<Field> = found.iter().map(|(_, field)| (*field).clone()).collect();
-    // A scan prefixes fields such as `timestamp` with `value.`. Strip the prefix, so that the names round-trip.
     if role == "value" {
         for (name, field) in names_in_value(&fields).into_iter().zip(&mut fields) {
             field.set_name(name);
@@ -435,7 +442,7 @@ impl<'a> ColumnIndexByName<'a> {
     }
 
     fn find(&self, what: &str, name: &str) -> Result<(usize, &'a Field), ArrowProduceError> {
-        match self.by_name.get(name) {
+        match self.by_name.get(name).or_else(|| self.by_name.get(name.strip_prefix("value.")?)) {
             Some(Some(index)) => Ok((*index, self.schema.field(*index))),
             Some(None) => {
                 Err(ArrowProduceError::Invalid(format!("{what}: two columns are named {name:?}: rename one of them")))

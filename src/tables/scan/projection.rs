@@ -1,12 +1,14 @@
 //! Rules for the column names that a reader selects, given as `(output name, source name)` pairs.
 
-use arrow_schema::{DataType, Fields, Schema};
+use std::collections::HashSet;
+
+use arrow_schema::{DataType, Field, Fields, Schema};
+use strandline_columns::model;
 use strandline_columns::types::item_of;
 
-use super::ScanError;
 use super::headers::HeaderColumn;
 use super::paths::FieldPath;
-use super::schema::ScanColumn;
+use super::schema::{ScanColumn, ScanSchema, SchemaOrigin};
 
 /// Returns whether any selected column is not a record column, and so must be a field of the value.
 pub fn selects_field(columns: Option<&[(String, String)]>) -> bool {
@@ -45,27 +47,50 @@ pub(super) fn record_column(source: &str) -> Option<ScanColumn> {
     ScanColumn::ALL.into_iter().find(|column| column.name() == name)
 }
 
-/// Checks that no selected name is both a record column and one of the value's `fields`. A selection that also contains
-/// the field, as `value.NAME` or as a part of `value`, is not ambiguous.
-///
-/// # Errors
-/// [`ScanError::Invalid`], with a spelling for each meaning.
-pub fn check_unambiguous(fields: Option<&Schema>, columns: Option<&[(String, String)]>) -> Result<(), ScanError> {
-    let (Some(fields), Some(columns)) = (fields, columns) else { return Ok(()) };
-    let is_selected = |source: &str| columns.iter().any(|(_, selected)| selected == source);
-    if is_selected("value") {
-        return Ok(());
+/// A record column that was selected by its bare name, which a field with that name takes over.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NameClaim {
+    /// The output name of the record column.
+    pub column: String,
+    /// The name of the field, which no record is known to have.
+    pub field: String,
+}
+
+impl ScanSchema {
+    /// Resolves the claims whose fields are in `json`. If `has_all_fields`, a record column that is named like its field
+    /// stays, as `record:NAME`. Otherwise the field replaces it.
+    pub(super) fn resolve_claims(&mut self, has_all_fields: bool) {
+        let Some(json) = &self.json else { return };
+        self.claims.retain(|claim| {
+            let Some((index, _)) = json.column_with_name(&claim.field) else { return true };
+            let Some(position) = self.columns.iter().position(|(name, _)| *name == claim.column) else { return false };
+            let prefixed = format!("record:{}", claim.column);
+            let is_prefix_free = self.columns.iter().all(|(name, _)| *name != prefixed);
+
+            let (name, column) = &mut self.columns[position];
+            if has_all_fields && is_prefix_free && name == column.name() {
+                *name = prefixed;
+            } else {
+                *column = ScanColumn::Field(index);
+            }
+            false
+        });
     }
 
-    for name in ScanColumn::ALL.map(ScanColumn::name) {
-        if is_selected(name) && fields.column_with_name(name).is_some() && !is_selected(&format!("value.{name}")) {
-            return Err(ScanError::Invalid(format!(
-                "column {name:?} is ambiguous, because the records also have a field with that name: select \
-                 \"value.{name}\" for the field, or \"record:{name}\" for the record's own {name}"
-            )));
+    /// Returns the fields that would take over a selected column, and that decoding would otherwise skip unnoticed.
+    pub(super) fn watched_fields(&self) -> Vec<&str> {
+        if self.inferred != SchemaOrigin::Types || self.is_json_list {
+            return Vec::new();
         }
+        let claims = self.claims.iter().filter(|claim| self.columns.iter().any(|(name, _)| *name == claim.column));
+        claims.map(|claim| claim.field.as_str()).collect()
     }
-    Ok(())
+
+    /// Returns the name of a record column that means something else in the `wider` schema.
+    pub(super) fn displaced_column(&self, wider: &ScanSchema) -> Option<&str> {
+        let mut record_columns = self.columns.iter().filter(|(_, column)| ScanColumn::ALL.contains(column));
+        record_columns.find(|column| !wider.columns.contains(column)).map(|(name, _)| name.as_str())
+    }
 }
 
 /// Returns a warning for each declared field that is missing from the records, provided that the records also contain
@@ -74,17 +99,19 @@ pub(super) fn misspelled(declared: &Fields, found: &Fields) -> Vec<String> {
     fn nested(kind: &DataType) -> Option<&Fields> {
         if let DataType::Struct(fields) = kind { Some(fields) } else { nested(item_of(kind)?.data_type()) }
     }
+    let spellings = |field: &Field| model::names(field).unwrap_or_else(|| vec![field.name().clone()]);
+    let declared_names: HashSet<String> = declared.iter().flat_map(|field| spellings(field)).collect();
     let names = found.iter().map(|field| field.name().as_str());
     // The limit keeps the warning short.
-    let undeclared: Vec<_> = names.filter(|name| declared.find(name).is_none()).take(20).collect();
+    let undeclared: Vec<_> = names.filter(|name| !declared_names.contains(*name)).take(20).collect();
 
     let mut warnings = Vec::new();
     for field in declared {
-        if let Some((_, present)) = found.find(field.name()) {
+        if let Some((_, present)) = spellings(field).iter().find_map(|name| found.find(name)) {
             if let Some((declared, found)) = nested(field.data_type()).zip(nested(present.data_type())) {
                 warnings.extend(misspelled(declared, found));
             }
-        } else if !undeclared.is_empty() {
+        } else if !undeclared.is_empty() && model::is_null_if_absent(field) {
             warnings.push(format!(
                 "schema: field {:?} was not found in the records, so it is null: check its spelling (the undeclared \
                  fields include {})",

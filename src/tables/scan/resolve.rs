@@ -8,7 +8,7 @@ use strandline_columns::lists;
 
 use super::ScanError;
 use super::formats::{DetectedParts, DetectedPayloadFormat, SchemaLookup};
-use super::projection::{check_unambiguous, misspelled, selects_unknown_column, with_field_value};
+use super::projection::{misspelled, selects_unknown_column, with_field_value};
 use super::read_format::ReadFormat;
 use super::scan::{INFERRED_FROM, ScanOptions, TopicScan};
 use super::schema::{KeySchemas, PrimitiveSerdeFormat, ScanColumn, ScanSchema, SchemaOrigin};
@@ -107,7 +107,6 @@ impl ColumnRequest {
 
         let has_value_field = fields.as_ref().is_some_and(|fields| fields.column_with_name("value").is_some());
         let columns = if has_value_field || awaits_fields { field_columns } else { self.columns };
-        check_unambiguous(fields.as_ref(), columns.as_deref())?;
 
         scan_schema.json = fields.map(Arc::new);
         scan_schema.schemas = self.value.schemas;
@@ -198,7 +197,7 @@ impl ColumnRequest {
 
     /// Returns warnings about declared fields that appear to be misspelled, because no record contains them.
     fn spelling_warnings(&self, scan: &TopicScan) -> Result<Vec<String>, ScanError> {
-        if !self.checks_spelling {
+        if !self.checks_spelling || self.declared.as_ref().is_none_or(|declared| declared.fields().is_empty()) {
             return Ok(Vec::new());
         }
         let Some(declared) = self.declared_fields() else { return Ok(Vec::new()) };

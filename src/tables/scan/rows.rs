@@ -416,24 +416,25 @@ impl<'a> ArrowRowsBuilder<'a> {
         let mut problems = DecodeFailures::new(rows);
         let PrimitiveColumns { key: raw_key, value } = self.finish_key_and_value(&mut problems)?;
 
-        let mut fields: BTreeMap<usize, ArrayRef> = BTreeMap::new();
-        let mut misfits = false;
         let has_loose_values = self.json_keys.as_ref().is_some_and(JsonKeyColumnBuilder::has_loose_values)
             || (self.scan_schema.inferred != SchemaOrigin::No
                 && self.json_values.as_ref().is_some_and(|json| json.builder.has_loose_values()));
         let mut notices = DecodeWarnings::default();
 
-        if let Some(ProjectedFields { indexes: projected, builder: json }) = self.json_values.take() {
-            let ValueColumns { columns, has_misfits } = self.finish_json_values(json, &mut problems, &mut notices)?;
-            fields = projected.into_iter().zip(columns).collect();
-            misfits = has_misfits;
+        let (indexes, ValueColumns { columns, has_misfits: mut misfits }) =
+            if let Some(ProjectedFields { indexes, builder }) = self.json_values.take() {
+                (indexes, self.finish_json_values(builder, &mut problems, &mut notices)?)
+            } else if let Some(ProjectedFields { indexes, builder }) = self.schema_values.take() {
+                (indexes, self.finish_schema_values(builder, &mut problems, &mut notices)?)
+            } else {
+                (Vec::new(), ValueColumns { columns: Vec::new(), has_misfits: false })
+            };
+        for (name, cells) in self.scan_schema.watched_fields().into_iter().zip(columns.iter().skip(indexes.len())) {
+            if cells.null_count() < rows {
+                notices.left_out.insert(name.to_owned(), (rows - cells.null_count()) as u64);
+            }
         }
-        if let Some(ProjectedFields { indexes: projected, builder: values }) = self.schema_values.take() {
-            let ValueColumns { columns, has_misfits } =
-                self.finish_schema_values(values, &mut problems, &mut notices)?;
-            fields = projected.into_iter().zip(columns).collect();
-            misfits = has_misfits;
-        }
+        let fields: BTreeMap<usize, ArrayRef> = indexes.into_iter().zip(columns).collect();
 
         if self.has_values
             && self.scan_schema.inferred == SchemaOrigin::No
@@ -577,25 +578,22 @@ impl<'a> ArrowRowsBuilder<'a> {
         offsets: &ScalarBuffer<Offset>,
         problems: &DecodeFailures,
     ) -> Result<Vec<ArrayRef>, ScanError> {
-        let FinishedColumns { mut key, mut value, fields, mut header_values } = finished;
-        let mut headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
-        let mut timestamp_validity = self.timestamp_validity.finish();
-        let missing = || ArrowError::InvalidArgumentError("a column is shown twice".to_owned());
+        let FinishedColumns { key, value, fields, header_values } = finished;
+        let headers = self.headers.take().map(HeadersBuilder::finish).transpose()?;
+        let timestamps = std::mem::take(&mut self.timestamps);
+        let timestamps = TimestampMillisecondArray::new(timestamps.into(), self.timestamp_validity.finish());
+        let missing = || ArrowError::InvalidArgumentError("a column was not decoded".to_owned());
 
         let mut arrays: Vec<ArrayRef> = Vec::with_capacity(self.scan_schema.columns.len());
         for ((_, column), field) in self.scan_schema.columns.iter().zip(self.schema.fields()) {
             arrays.push(match column {
                 ScanColumn::Partition => Arc::new(self.partition_column()),
                 ScanColumn::Offset => Arc::new(Int64Array::new(offsets.clone(), None)),
-                ScanColumn::Timestamp => {
-                    let values = std::mem::take(&mut self.timestamps);
-                    let timestamps = TimestampMillisecondArray::new(values.into(), timestamp_validity.take());
-                    Arc::new(timestamps.with_timezone("UTC"))
-                }
-                ScanColumn::Key => key.take().ok_or_else(missing)?,
-                ScanColumn::Value => value.take().ok_or_else(missing)?,
-                ScanColumn::Headers => headers.take().ok_or_else(missing)?,
-                ScanColumn::Header(index) => header_values.remove(index).ok_or_else(missing)?,
+                ScanColumn::Timestamp => Arc::new(timestamps.clone().with_timezone("UTC")),
+                ScanColumn::Key => key.clone().ok_or_else(missing)?,
+                ScanColumn::Value => value.clone().ok_or_else(missing)?,
+                ScanColumn::Headers => headers.clone().ok_or_else(missing)?,
+                ScanColumn::Header(index) => header_values.get(index).cloned().ok_or_else(missing)?,
                 ScanColumn::Field(index) => match fields.get(index).cloned().ok_or_else(missing)? {
                     array if array.data_type() == field.data_type() => array,
                     nulls => cast(&nulls, field.data_type())?,

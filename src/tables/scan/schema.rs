@@ -14,6 +14,7 @@
 //! Invalid UTF-8 in a header key is decoded with replacement characters, as in Kafka's own clients.
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
@@ -21,7 +22,7 @@ use arrow_schema::{DataType, Field, Fields, Schema, SchemaRef, TimeUnit};
 use super::ScanError;
 use super::headers::HeaderColumn;
 use super::paths::FieldPath;
-use super::projection::{is_record_column, record_column};
+use super::projection::{NameClaim, is_record_column, record_column};
 use strandline_codecs::catalog::ValueSchemas;
 use strandline_codecs::json_schema::{annotations, settles};
 use strandline_columns::types::laid_out;
@@ -209,6 +210,8 @@ pub struct KeySchemas {
 pub struct ScanSchema {
     /// The name and content of each column, in order.
     pub columns: Vec<(String, ScanColumn)>,
+    /// The record columns that a field would take over.
+    pub claims: Vec<NameClaim>,
     /// The format of the key.
     pub key: PrimitiveSerdeFormat,
     /// The format of the value, unless the value is decoded into fields.
@@ -242,6 +245,7 @@ impl Default for ScanSchema {
     fn default() -> ScanSchema {
         ScanSchema {
             columns: ScanColumn::ALL.iter().map(|column| (column.name().to_owned(), *column)).collect(),
+            claims: Vec::new(),
             key: PrimitiveSerdeFormat::Binary,
             value: PrimitiveSerdeFormat::Binary,
             json: None,
@@ -269,12 +273,12 @@ impl ScanSchema {
     }
 
     /// Selects columns, or all columns if `wanted` is `None`. Each entry in `wanted` pairs an output name with a
-    /// source: a record column, `value` for all fields of a JSON value, a single field, a [path](FieldPath), a
-    /// [header](HeaderColumn), or `value.field` for a field whose name collides with a record column. An existing
-    /// tombstone column is kept.
+    /// source: a record column, `value` for all fields of a JSON value, a single field, a [path](FieldPath) or a
+    /// [header](HeaderColumn). An existing tombstone column is kept.
     ///
-    /// When `value` expands to all fields, each field keeps its own name. A field whose name is already taken, such as
-    /// `timestamp`, becomes `value.timestamp`.
+    /// A name such as `timestamp` means the field if there is one, and otherwise the record column. `record:NAME` and
+    /// `value.NAME` each have one meaning. When `value` expands to all fields, a field whose name is the output name of
+    /// another source gets the prefix `value.`.
     ///
     /// If inference has not found any fields yet, an unknown name is treated as an all-null field.
     ///
@@ -303,22 +307,22 @@ impl ScanSchema {
             record_column(source).or_else(|| field(source)).or_else(prefixed_field)
         };
 
+        let all = ScanColumn::ALL.map(|column| (column.name().to_owned(), column.name().to_owned()));
         let mut columns = Vec::new();
-        match wanted {
-            None => columns.extend(ScanColumn::ALL.map(|column| (column.name().to_owned(), column))),
-            Some(wanted) => {
-                for (name, source) in wanted {
-                    let column = find(source).or_else(|| self.add_path(source)).or_else(|| self.add_header(source));
-                    let column = column.ok_or_else(|| {
-                        let records = ScanColumn::ALL.iter().map(|column| column.name());
-                        let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
-                        let names = names.join(", ");
-                        let advice = self.missing_column_advice();
-                        ScanError::Invalid(format!("there is no column {source:?}: the columns are {names}. {advice}"))
-                    })?;
-                    columns.push((name.clone(), column));
-                }
+        self.claims.clear();
+        for (name, source) in wanted.unwrap_or(&all) {
+            let column = find(source).or_else(|| self.add_path(source)).or_else(|| self.add_header(source));
+            let column = column.ok_or_else(|| {
+                let records = ScanColumn::ALL.iter().map(|column| column.name());
+                let names: Vec<&str> = records.chain(fields.iter().map(String::as_str)).collect();
+                let names = names.join(", ");
+                let advice = self.missing_column_advice();
+                ScanError::Invalid(format!("there is no column {source:?}: the columns are {names}. {advice}"))
+            })?;
+            if column != ScanColumn::Value && ScanColumn::ALL.contains(&column) && source == column.name() {
+                self.claims.push(NameClaim { column: name.clone(), field: source.clone() });
             }
+            columns.push((name.clone(), column));
         }
 
         columns.extend(self.columns.iter().filter(|(_, column)| *column == ScanColumn::Tombstone).cloned());
@@ -326,23 +330,21 @@ impl ScanSchema {
             columns.push((ScanColumn::Error.name().to_owned(), ScanColumn::Error));
         }
 
-        let mut inferred = self.inferred;
-        if self.json.is_some() {
-            match columns.iter().position(|(_, column)| *column == ScanColumn::Value) {
-                Some(position) => {
-                    columns.remove(position);
-                    let indexes: Vec<usize> = (0..fields.len()).collect();
-                    insert_fields(&mut columns, position, &fields, &indexes);
-                }
-                // The caller named the fields, so only their types count as inferred.
-                None if inferred == SchemaOrigin::Fields => inferred = SchemaOrigin::Types,
-                None => {}
+        let value_position = columns.iter().position(|(_, column)| *column == ScanColumn::Value);
+        self.columns = columns;
+        self.resolve_claims(value_position.is_some());
+        match value_position {
+            Some(position) if self.json.is_some() => {
+                self.columns.remove(position);
+                insert_fields(&mut self.columns, position, &fields, 0..fields.len());
             }
+            // The caller named the fields, so only their types count as inferred.
+            None if self.inferred == SchemaOrigin::Fields => self.inferred = SchemaOrigin::Types,
+            _ => {}
         }
 
-        let scan_schema = ScanSchema { columns, inferred, ..self };
-        scan_schema.check()?;
-        Ok(scan_schema)
+        self.check()?;
+        Ok(self)
     }
 
     fn add_path(&mut self, source: &str) -> Option<ScanColumn> {
@@ -361,11 +363,12 @@ impl ScanSchema {
         Some(ScanColumn::Header(index))
     }
 
-    /// Returns the name that selects `column`, or `None` if it is not a part of the record.
-    pub fn record_source(&self, column: ScanColumn) -> Option<String> {
+    /// Returns the source that selects the column `name` again, or `None` if it is not a part of the record.
+    pub fn record_source(&self, name: &str, column: ScanColumn) -> Option<String> {
         match column {
             ScanColumn::Header(index) => self.header_columns.get(index).map(HeaderColumn::source),
-            _ => ScanColumn::ALL.contains(&column).then(|| column.name().to_owned()),
+            _ if self.claims.iter().any(|claim| claim.column == name) => Some(column.name().to_owned()),
+            _ => ScanColumn::ALL.contains(&column).then(|| format!("record:{}", column.name())),
         }
     }
 
@@ -398,23 +401,24 @@ impl ScanSchema {
     /// as columns after the existing fields.
     pub(super) fn widened(&self, json: Schema) -> ScanSchema {
         let known = self.json.as_ref().map_or(0, |json| json.fields().len());
-        let mut columns = self.columns.clone();
-        if self.inferred == SchemaOrigin::Fields {
-            let last = columns.iter().rposition(|(_, column)| matches!(column, ScanColumn::Field(_)));
-            let names: Vec<String> = json.fields().iter().map(|field| field.name().clone()).collect();
-            let new: Vec<usize> = (known..names.len()).collect();
-            insert_fields(&mut columns, last.map_or(0, |last| last + 1), &names, &new);
+        let names: Vec<String> = json.fields().iter().map(|field| field.name().clone()).collect();
+        let last = self.columns.iter().rposition(|(_, column)| matches!(column, ScanColumn::Field(_)));
+        let has_all_fields = self.inferred == SchemaOrigin::Fields;
+
+        let mut widened = ScanSchema { json: Some(Arc::new(json)), ..self.clone() };
+        widened.resolve_claims(has_all_fields);
+        if has_all_fields {
+            insert_fields(&mut widened.columns, last.map_or(0, |last| last + 1), &names, known..names.len());
         }
-        ScanSchema { json: Some(Arc::new(json)), columns, ..self.clone() }
+        widened
     }
 
-    /// Checks that no two columns have the same name or content, and that the JSON decoder supports the field types.
+    /// Checks that no two columns have the same name, and that the JSON decoder supports the field types.
     ///
     /// # Errors
     /// [`ScanError::Invalid`].
     pub fn check(&self) -> Result<(), ScanError> {
         let mut names = HashSet::new();
-        let mut selected = HashMap::new();
         for (name, column) in &self.columns {
             if !names.insert(name) {
                 let message = format!("two columns are named {name:?}: rename one of them");
@@ -424,12 +428,6 @@ impl ScanSchema {
                 return Err(ScanError::Invalid(format!(
                     "the path of column {name:?} passes through a field that is not an object in some records: pass \
                      a schema"
-                )));
-            }
-            if let Some(other) = selected.insert(column, name) {
-                let column = column.name();
-                return Err(ScanError::Invalid(format!(
-                    "{column} is selected twice, as {other:?} and as {name:?}: select it once"
                 )));
             }
         }
@@ -482,6 +480,7 @@ impl ScanSchema {
 pub(super) struct ProjectedValueFields {
     /// The index of each field in [`ScanSchema::json`].
     pub(super) indexes: Vec<usize>,
+    /// Those fields, followed by the [watched](ScanSchema::watched_fields) ones.
     pub(super) schema: SchemaRef,
 }
 
@@ -540,7 +539,9 @@ impl ScanSchema {
             .iter()
             .filter_map(|index| json.fields().get(*index))
             .map(|field| field.as_ref().clone().with_data_type(self.shown_type(field, raw)).with_nullable(true));
-        let schema = Arc::new(Schema::new(fields.collect::<Fields>()));
+        // A string column accepts any value.
+        let watched = self.watched_fields().into_iter().map(|name| Field::new(name, DataType::Utf8, true));
+        let schema = Arc::new(Schema::new(fields.chain(watched).collect::<Fields>()));
         Some(ProjectedValueFields { indexes: shown, schema })
     }
 }
@@ -554,15 +555,17 @@ pub(super) enum UntypedFields {
     AsNull,
 }
 
-/// Inserts columns for `fields` at index `at`. A field whose name is already taken gets the prefix `value.`.
-fn insert_fields(columns: &mut Vec<(String, ScanColumn)>, at: usize, names: &[String], fields: &[usize]) {
+/// Inserts columns for `fields` at index `at`. A field whose name another column has gets the prefix `value.`.
+fn insert_fields(columns: &mut Vec<(String, ScanColumn)>, at: usize, names: &[String], fields: Range<usize>) {
     let mut taken: HashSet<String> = columns.iter().map(|(name, _)| name.clone()).collect();
-    let named = fields.iter().map(|index| {
-        let mut name = names[*index].clone();
+    let selected: HashSet<_> = columns.iter().map(|(name, column)| (name.as_str(), *column)).collect();
+    let missing = fields.filter(|index| !selected.contains(&(names[*index].as_str(), ScanColumn::Field(*index))));
+    let named = missing.map(|index| {
+        let mut name = names[index].clone();
         while !taken.insert(name.clone()) {
             name = format!("value.{name}");
         }
-        (name, ScanColumn::Field(*index))
+        (name, ScanColumn::Field(index))
     });
     let named: Vec<_> = named.collect();
     columns.splice(at..at, named);

@@ -137,13 +137,6 @@ impl<'a> ArrowTableProducer<'a> {
             cell_warnings.extend(keys.warnings());
         }
 
-        let name_warning = self.plan.shadowing_column.map(|name| {
-            format!(
-                "value: the field {name:?} gets the column {name:?}, which a scan takes from the record, and not the \
-                 column \"value.{name}\": omit or rename one of them"
-            )
-        });
-
         let truncated = self.plan.only_timestamp.iter().filter(|column| column.is_truncated.get().is_some());
         let timestamp_warning = truncated.map(|column| {
             let name = &column.name;
@@ -153,7 +146,7 @@ impl<'a> ArrowTableProducer<'a> {
             )
         });
 
-        cell_warnings.into_iter().chain(name_warning).chain(timestamp_warning).collect()
+        cell_warnings.into_iter().chain(timestamp_warning).collect()
     }
 
     /// Returns the delivery results, with rows numbered from 0. The report is complete once

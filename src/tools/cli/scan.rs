@@ -23,7 +23,6 @@ use strandline_log::ReadOnlyDataDir;
 use strandline_log::fs::RealFs;
 use strandline_registry::client::RegistryClient;
 use strandline_scan::formats::{DetectedParts, SchemaLookup};
-use strandline_scan::projection::check_unambiguous;
 use strandline_scan::projection::selects_field;
 use strandline_scan::scan::{BATCH_ROWS, ScanBound};
 use strandline_scan::schema::{DecodeErrorPolicy, SchemaOrigin};
@@ -392,7 +391,6 @@ impl ScanTopic {
             }
         }
 
-        check_unambiguous(scan_schema.json.as_deref(), columns.as_deref())?;
         let scan = scan.with_shape(scan_schema.choose(columns.as_deref())?)?;
         let mut reader = scan.reader();
         let next_batch = || {

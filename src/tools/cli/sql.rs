@@ -77,9 +77,12 @@ pub(super) struct Sql {
     value_format: String,
     #[command(flatten)]
     schema_files: PlainSchemaFiles,
-    /// Parse JSON fields that contain only ISO 8601 strings as dates or timestamps
-    #[arg(long)]
+    /// Parse JSON fields that contain only ISO 8601 strings as dates or timestamps (the default)
+    #[arg(long, conflicts_with = "no_parse_dates")]
     parse_dates: bool,
+    /// Read ISO 8601 strings as text
+    #[arg(long)]
+    no_parse_dates: bool,
     /// How to handle values that cannot be decoded: raise, null, or column (use null and add an error column)
     #[arg(long, value_parser = DecodeErrorPolicy::parse, value_name = "WHAT", default_value = "raise")]
     errors: DecodeErrorPolicy,
@@ -162,7 +165,7 @@ impl Sql {
             "value_format": self.value_format,
             "key_declaration": self.schema_files.for_keys(Some(&self.key_format))?.as_ref().map(declaration),
             "value_declaration": self.schema_files.for_values(Some(&self.value_format))?.as_ref().map(declaration),
-            "parse_dates": self.parse_dates,
+            "parse_dates": self.parse_dates || !self.no_parse_dates,
             "errors": self.errors.name(),
             "params": (!params.is_empty()).then_some(params),
         }))

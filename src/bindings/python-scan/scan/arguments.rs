@@ -51,7 +51,8 @@ pub struct ScanArguments<'a, 'py> {
     /// The group that a stream joins.
     pub group_id: Option<&'a str>,
     /// Whether a job reads the scan. A job resolves the same start repeatedly, so a time or a single offset is not
-    /// checked for deleted records. A job's reads fail at deleted offsets instead of skipping them.
+    /// checked for deleted records. A job's reads fail at deleted offsets instead of skipping them, and its
+    /// micro-batches may lack declared fields without a warning.
     pub for_job: bool,
 }
 

@@ -3,7 +3,7 @@
 use arrow_schema::Schema;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::{PyDict, PyString};
+use pyo3::types::PyString;
 use strandline_codecs::plain::PlainSchema;
 use strandline_python_runtime::errors;
 use strandline_scan::projection::selects_field;
@@ -72,7 +72,7 @@ impl<'py> DecodingArguments<'py> {
             value: payload_decoding(py, origin, self.value, self.value_schema.plain, ColumnForm::Value)?,
             key: payload_decoding(py, origin, self.key, self.key_schema.plain, ColumnForm::Key)?,
             catalog: origin.catalog()?,
-            checks_spelling: self.value_schema.columns.is_some_and(|schema| schema.is_instance_of::<PyDict>()),
+            checks_spelling: !given.for_job,
             columns: self.columns,
             includes_headers: given.headers,
             is_stream: given.follows,

@@ -226,7 +226,7 @@ macro_rules! creates_jobs {
             ///     A Protobuf or Avro definition decodes values that have no schema ID.
             /// key_schema : generated Protobuf class, str or dict, optional
             ///     The Protobuf or Avro definition of keys that have no schema ID.
-            /// parse_dates : bool or list of str, default False
+            /// parse_dates : bool or list of str, default True
             ///     Parse JSON strings in ISO 8601 format as dates and timestamps, in all fields or in the listed ones.
             /// errors : {"raise", "null", "column"}, default "raise"
             ///     How to handle an input record that cannot be decoded: stop the view, use nulls, or use nulls and report
@@ -263,7 +263,7 @@ macro_rules! creates_jobs {
             #[pyo3(
                 signature = (name, query, **options),
                 text_signature = "($self, name, query, *, key=None, by=None, every=None, start=None, params=None, \
-                                  partitions=None, columns=None, key_format='auto', schema=None, key_schema=None, parse_dates=False, \
+                                  partitions=None, columns=None, key_format='auto', schema=None, key_schema=None, parse_dates=None, \
                                   errors='raise', value_format='json', **tables)"
             )]
             fn view<'py>(

@@ -39,7 +39,6 @@ use super::ScanError;
 use super::decode_failures::DecodeWarnings;
 use super::parts::TopicScanSpec;
 use super::paths::FieldPath;
-use super::projection::check_unambiguous;
 use super::rows::{ArrowRowsBuilder, DecodedArrowRows};
 use super::schema::{ScanColumn, ScanSchema, UntypedFields};
 use super::time_range::TimeRange;
@@ -541,7 +540,6 @@ impl TopicTailReader {
             self.needs_inference = false;
         }
 
-        check_unambiguous(Some(&json), self.columns.as_deref())?;
         // Selecting the columns again may add the headers column, so keep it only if it was present before.
         let has_headers = self.scan_schema.columns.iter().any(|(_, column)| *column == ScanColumn::Headers);
         self.scan_schema =

@@ -61,6 +61,14 @@ impl TopicTailReader {
             scan_schema = self.with_new_fields(scan_schema)?;
         }
 
+        if let Some(name) = self.scan_schema.displaced_column(&scan_schema) {
+            return Err(ScanError::Invalid(format!(
+                "column {name:?} of topic {} has come from the record so far, but a value now has a field with that \
+                 name: pass a schema, or select \"record:NAME\" or \"value.NAME\" in columns=",
+                self.topic
+            )));
+        }
+
         self.schema = scan_schema.schema();
         Ok(std::mem::replace(&mut self.scan_schema, scan_schema) != self.scan_schema)
     }
