@@ -137,7 +137,7 @@ def sql(
 
 def check_params(params: object) -> None:
     """Reject a naive datetime wherever `start=` does, because DuckDB would read it as UTC."""
-    if isinstance(params, dt.datetime) and params.tzinfo is None and params == params:  # noqa: PLR0124  # skips NaT
+    if isinstance(params, dt.datetime) and params.tzinfo is None and params == params:  # NaT differs from itself
         convert.timestamp(params)
     elif isinstance(params, Mapping | list | tuple):
         for value in params.values() if isinstance(params, Mapping) else params:

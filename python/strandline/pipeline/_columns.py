@@ -83,9 +83,9 @@ def prepare_input(
 ) -> pa.Table:
     """Prepare an input's rows for the query, adding the internal `TIME` and `KEY` columns as needed.
 
-    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `originals` holds the text
-    of the parsed fields, and `RECORD_KEY`. `lacks_fields` means that no record value has had a field yet, so missing
-    columns are not an error. `is_legacy` means that an earlier release started the pipeline.
+    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `originals` holds the
+    text of the parsed fields, and `RECORD_KEY`. `lacks_fields` means that no record value has had a field yet, so
+    missing columns are not an error. `is_legacy` means that an earlier release started the pipeline.
     """
     options = (spec.rows.get(name) or spec.tables[name]).options
     columns = options.get("columns")

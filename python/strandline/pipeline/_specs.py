@@ -431,7 +431,7 @@ class Spec:
         return settings
 
     def times(self) -> dict[str, str]:
-        """Return the source time column of each `rows` input, followed by its unit and zone unless they are the defaults."""
+        """Return the source time column of each `rows` input, followed by any unit but milliseconds, and any zone."""
         times = {}
         for name, rows in self.rows.items():
             details = [detail for detail in (rows.unit, rows.zone) if detail not in (None, "ms")]

@@ -265,10 +265,10 @@ fn json_values_become_columns() {
         scan_schema.clone().choose(Some(&pairs))
     };
     let names = |scan_schema: ScanSchema| scan_schema.columns.into_iter().map(|(name, _)| name).collect::<Vec<_>>();
-    let all = ["partition", "offset", "timestamp", "key", "n", "s", "value.offset", "headers", "error"];
+    let all = ["partition", "record:offset", "timestamp", "key", "n", "s", "offset", "headers", "error"];
     assert_eq!(names(scan_schema.clone().choose(None).unwrap()), all);
     assert_eq!(names(chosen(&[("value", "value")]).unwrap()), ["n", "s", "offset", "error"]);
-    let scan_schema = chosen(&[("offset", "offset"), ("n", "n"), ("inner", "value.offset")]).unwrap();
+    let scan_schema = chosen(&[("offset", "record:offset"), ("n", "n"), ("inner", "offset")]).unwrap();
     let [batch] = batches(&plain.with_shape(scan_schema).unwrap()).try_into().unwrap();
     let numbers =
         |name: &str| batch.column_by_name(name).unwrap().as_primitive::<Int64Type>().iter().collect::<Vec<_>>();

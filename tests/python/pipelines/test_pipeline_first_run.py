@@ -184,7 +184,6 @@ def test_table_that_has_lost_keys_to_retention_raises(cluster: sl.Cluster, advic
         ("SELECT count(*) AS ts FROM events", [{"ts": 1}, {"ts": 1001}, {"ts": 2001}], "group by window_start"),
         ("SELECT ts FROM events", [{"ts": 1.7e9}], "to read them as seconds"),
         ("SELECT ts FROM events", [{"ts": "1700000000"}], "to read them as seconds"),
-        ("SELECT ts, key FROM events", [{"ts": 1, "key": "cpu"}], '"value.key"'),
         ("SELECT ts, window_end FROM events", [{"ts": 1, "window_end": 2}], "is a field, not the end"),
     ],
 )

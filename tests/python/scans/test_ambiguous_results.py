@@ -17,16 +17,16 @@ NAMES = ["partition", "offset", "timestamp", "key", "headers"]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_name_of_both_a_field_and_a_record_column_is_ambiguous(
+def test_a_name_of_both_a_field_and_a_record_column_means_the_field(
     topic: sl.Topic, put: Callable[..., None], name: str
 ) -> None:
     put({name: "field"})
-    for read in (topic.scan, topic.stream):
-        with pytest.raises(ValueError, match=f'"value.{name}" for the field, or "record:{name}"'):
-            read("earliest", value_format="json", columns=[name])
+    with topic.stream("earliest", value_format="json", columns=[name]) as stream:
+        assert next(stream).to_pylist() == [{name: "field"}]
+    assert topic.to_pyarrow(value_format="json", columns=[name]).to_pylist() == [{name: "field"}]
     scan = topic.scan(value_format="json")
-    with pytest.raises(ValueError, match=f'"value.{name}" for the field, or "record:{name}"'):
-        scan.select([name])
+    for spelling in (name, f"value.{name}"):
+        assert scan.select([spelling]).to_pyarrow().to_pylist() == [{spelling: "field"}]
     assert scan.select([f"record:{name}"]).to_pyarrow()[name].to_pylist() == topic.to_pyarrow()[name].to_pylist()
 
     both = topic.to_pyarrow(value_format="json", columns={"field": f"value.{name}", "own": f"record:{name}"})
@@ -76,11 +76,9 @@ def test_a_stream_with_an_end_returns_the_rows_of_a_scan(twenty: sl.Topic, start
 
 
 @pytest.mark.parametrize("selected", ["placed ts", "DISTINCT placed ts", "1 n, max(placed) ts", "placed AS ts"])
-def test_an_alias_of_a_text_time_is_not_compared_with_a_string(
+def test_an_alias_of_a_time_is_compared_as_a_time(
     cluster: sl.Cluster, topic: sl.Topic, put: Callable[..., None], selected: str
 ) -> None:
     put({"placed": "2026-03-02T09:30:00"})
     query = f"FROM (SELECT {selected} FROM orders) WHERE ts >= '2026-03-02 12:00'"
-    with pytest.raises(ValueError, match="parse_dates"):
-        cluster.sql(query, orders=topic)
-    assert cluster.sql(query, orders=topic, parse_dates=True).fetchall() == []
+    assert cluster.sql(query, orders=topic).fetchall() == []

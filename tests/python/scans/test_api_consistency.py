@@ -99,17 +99,28 @@ def test_send_table_warns_when_timestamp_precision_is_lost(topic: sl.Topic, prod
 
 
 @pytest.mark.parametrize("name", ["partition", "offset", "timestamp", "key", "headers"])
-def test_copying_a_scan_preserves_prefixed_field_names(
+def test_copying_a_scan_preserves_field_names(
     new_topic: Callable[..., sl.Topic], producer: sl.Producer, name: str
 ) -> None:
     topic, copy = new_topic(), new_topic()
     producer.send(topic.name, {name: 1, "a": 2}).result()
     scan = topic.scan(value_format="json")
     for holder in (scan, scan.to_pandas(), scan.to_polars(), scan.to_duckdb(), scan.to_pyarrow().to_pylist()):
-        producer.send_table(copy.name, holder, value=[f"value.{name}", "a"])
-    assert copy.to_pyarrow()["value"].to_pylist() == topic.to_pyarrow()["value"].to_pylist() * 5
-    with pytest.warns(UserWarning, match=f'and not the column "value.{name}"'):
-        producer.send_table(copy.name, scan)
+        producer.send_table(copy.name, holder, value=[name, "a"])
+    producer.send_table(copy.name, scan, value=[f"value.{name}", "a"])
+    producer.send_table(copy.name, scan)
+    assert copy.to_pyarrow()["value"].to_pylist() == topic.to_pyarrow()["value"].to_pylist() * 7
+
+
+@pytest.mark.parametrize("value_format", ["json", "binary"])
+def test_copying_a_scan_preserves_its_records(
+    new_topic: Callable[..., sl.Topic], producer: sl.Producer, value_format: Any
+) -> None:
+    topic, copy = new_topic(), new_topic()
+    producer.send(topic, {"timestamp": 1_700_000_000, "key": 2}, key="a", headers={"trace": "1"}).result()
+    scan = topic.scan(value_format=value_format)
+    producer.send_table(copy, scan, key="key", timestamp="timestamp", headers="headers")
+    assert copy.to_pyarrow() == topic.to_pyarrow()
 
 
 def test_send_table_warns_about_metadata_only_range_index(topic: sl.Topic, producer: sl.Producer) -> None:

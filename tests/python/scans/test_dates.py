@@ -1,4 +1,4 @@
-"""Tests that every entry point supports `parse_dates`, and that queries warn when comparing unparsed dates."""
+"""Tests that every entry point supports `parse_dates`, and that queries parse dates by default."""
 
 import datetime as dt
 import pickle
@@ -115,9 +115,8 @@ def test_every_entry_point_supports_parse_dates(
         )
 
     assert command("sql", query, "--parse-dates").stdout.split()[1] == "24"
-    with pytest.raises(subprocess.CalledProcessError) as raised:
-        command("sql", query)
-    assert "--parse-dates" in raised.value.stderr
+    assert command("sql", query).stdout.split()[1] == "24"
+    assert command("sql", query, "--no-parse-dates").stdout.split()[1] == "0"
     scan = ["scan", sales.name, "--value-format", "json", "--parse-dates", "--format", "arrow"]
     written = subprocess.check_output([sys.executable, "-m", "strandline", *scan, "-b", cluster.bootstrap_servers])
     assert pa.ipc.open_stream(written).schema.field("day").type == MICROS
@@ -138,11 +137,12 @@ def test_every_entry_point_supports_parse_dates(
         ("CREATE TABLE some_days AS FROM t WHERE day = '2026-03-02'; FROM some_days", None),
     ],
 )
-def test_comparing_unparsed_dates_with_strings_raises(
-    cluster: sl.Cluster, sales: sl.Topic, query: str, params: Any
-) -> None:
-    with pytest.raises(ValueError, match=r"(day|meta\.seen) of topic .* parse_dates=True"):
-        cluster.sql(query, params=params, t=sales)
+def test_dates_are_compared_as_dates(cluster: sl.Cluster, sales: sl.Topic, query: str, params: Any) -> None:
+    days = [hour.replace(hour=0) for hour in HOURS]
+    original = pa.table({"day": days, "meta": [{"seen": hour} for hour in HOURS], "kind": ["tea"] * len(HOURS)})
+    expected = len(cluster.sql(query, params=params, t=original).fetchall())
+    for table in (sales, sales.scan(value_format="json")):
+        assert len(cluster.sql(query, params=params, t=table).fetchall()) == expected
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_comparing_unparsed_dates_with_strings_raises(
     [
         "FROM t WHERE kind = 'tea' AND timestamp > '2026-03-02'",
         "FROM t WHERE day::TIMESTAMP = '2026-03-02' OR '2026-03-02' = CAST(day AS DATE)",
-        "FROM t WHERE day = DATE '2026-03-02' OR day = '2026-03-02'::DATE OR day LIKE '2026-03%'",
+        "FROM t WHERE day = DATE '2026-03-02' OR day = '2026-03-02'::DATE",
         "WITH typed AS (SELECT day::DATE AS day FROM t) FROM typed WHERE day = '2026-03-02'",
         "FROM t WHERE day::VARCHAR > '2026-03-02'",
         "FROM t -- WHERE day = '2026-03-02'",
@@ -160,24 +160,35 @@ def test_other_comparisons_are_accepted(cluster: sl.Cluster, sales: sl.Topic, qu
     assert len(cluster.sql(query, t=sales)) > 0
 
 
-@pytest.mark.parametrize("parse_dates", [False, ["meta.seen"]])
-def test_pipeline_comparing_unparsed_dates_raises(
-    cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic, parse_dates: Any
+def test_jobs_compare_dates_as_dates(cluster: sl.Cluster, sales: sl.Topic, topic: sl.Topic) -> None:
+    query = f"SELECT kind FROM sales WHERE {SECOND_DAY} AND meta.seen >= '2026-03-02 12:00'"
+    pipeline = cluster.pipeline(topic.name, query, inputs={"sales": sales}, output=topic)
+    assert pipeline.run(until="latest").written == 12
+    assert len(pipeline.apply({"sales": sales.to_pyarrow(value_format="json")})) == 12
+
+    view = cluster.view(f"{topic.name}-count", f"SELECT count(*) FROM ({query})", sales=sales)
+    view.run(until="latest")
+    assert view.to_polars().item() == 12
+
+
+def test_a_string_function_on_a_date_suggests_the_option_that_keeps_text(cluster: sl.Cluster, sales: sl.Topic) -> None:
+    query = "SELECT DISTINCT substr(day, 1, 11) AS prefix FROM t WHERE day LIKE '%-02T%'"
+    with pytest.raises(duckdb.BinderException, match=r"day of topic .* parse_dates=False"):
+        cluster.sql(query, t=sales)
+    with pytest.raises(duckdb.BinderException, match=r"day of input 't' .* parse_dates=False"):
+        cluster.pipeline("p", query, inputs={"t": sales}).preview()
+
+    assert cluster.sql(query, t=sales, parse_dates=False).fetchall() == [("2026-03-02T",)]
+    assert cluster.sql(query, t=sales.scan(value_format="json", parse_dates=False)).fetchall() == [("2026-03-02T",)]
+    as_text = cluster.pipeline("p", query, inputs={"t": sl.rows(sales, parse_dates=False)})
+    assert as_text.preview(frame="polars", check=False).item() == "2026-03-02T"
+
+
+@pytest.mark.parametrize(("zone", "hours"), [("Europe/Berlin", [11, 10, 0, 12]), ("+02:00", [10, 10, 0, 12])])
+def test_a_declared_zone_applies_to_times_without_an_offset(
+    topic: sl.Topic, put: Callable[..., None], zone: str, hours: list[int]
 ) -> None:
-    query = f"SELECT kind FROM sales WHERE {SECOND_DAY}"
-    inputs = {"sales": sl.rows(sales, parse_dates=parse_dates)}
-    with pytest.raises(sl.PipelineError, match=r"day of topic .* parse_dates=True"):
-        cluster.pipeline(topic.name, query, inputs=inputs, output=topic).run(until="latest")
-    assert topic.record_count == 0
-
-
-def test_view_comparing_unparsed_dates_raises(cluster: sl.Cluster, sales: sl.Topic) -> None:
-    query = f'SELECT count(*) AS n FROM "{sales.name}" WHERE {SECOND_DAY}'
-    with pytest.raises(sl.JobError, match=r"day of topic .* parse_dates=True"):
-        cluster.view(f"{sales.name}-count", query).run(until="latest")
-    assert cluster.view(f"{sales.name}-count", query, parse_dates=True).run(until="latest").written == 1
-
-
-def test_date_function_on_string_suggests_parse_dates(cluster: sl.Cluster, sales: sl.Topic) -> None:
-    with pytest.raises(duckdb.BinderException, match=r"day of topic .* parse_dates=True"):
-        cluster.sql("SELECT year(day) FROM t", t=sales)
+    # In Berlin, the third time occurs twice.
+    put(*({"at": at} for at in ["2026-01-01T12:00", "2026-07-01 12:00:00.5", "2026-10-25T02:30", "2026-07-01T12:00Z"]))
+    times = topic.to_pyarrow(value_format="json", schema={"at": pa.timestamp("us", zone)})["at"]
+    assert [time.hour for time in times.cast(IN_UTC).to_pylist()] == hours

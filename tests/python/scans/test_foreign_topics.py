@@ -224,11 +224,10 @@ def test_connect_envelope_is_decoded_with_its_schema(cluster: sl.Cluster) -> Non
 
 
 @pytest.mark.parametrize("name", ["Timestamp", "KEY", "Offset", "Partition", "Headers", "timestamp"])
-def test_field_named_like_a_record_column_is_ambiguous_and_can_be_selected(cluster: sl.Cluster, name: str) -> None:
+def test_field_named_like_a_record_column_can_be_selected(cluster: sl.Cluster, name: str) -> None:
     filled(cluster, [{"Key": "other", name: "mine"} if name != "KEY" else {name: "mine"}])
 
-    with pytest.raises(ValueError, match=f'write "value.{name}"'):
-        cluster.sql(f'SELECT "{name}" FROM t')
+    assert cluster.sql(f'SELECT "{name}" FROM t').fetchall() == [("mine",)]
     assert cluster.sql(f'SELECT "value.{name}" FROM t').fetchall() == [("mine",)]
 
 

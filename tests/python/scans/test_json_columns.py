@@ -96,7 +96,7 @@ def test_unsampled_field_becomes_a_column_or_is_reported(
     assert sum(batch.num_rows for batch in topic.scan(value_format="json", columns=["id"]).to_batches()) == MANY + 1
     with topic.stream(490, "latest", value_format="json", max_wait=0) as stream:
         rows = [row for batch in stream for row in batch.to_pylist()]
-    assert (rows[10]["at"], rows[10]["value.timestamp"]) == ({"x": 1, "y": 2}, "new")
+    assert (rows[10]["at"], rows[10]["timestamp"]) == ({"x": 1, "y": 2}, "new")
 
 
 def test_valid_records_are_returned_before_decode_error(sent: Callable[..., sl.Topic]) -> None:

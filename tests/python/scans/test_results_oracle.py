@@ -1,6 +1,6 @@
-"""A DataFrame that is sent with default arguments reads back as DuckDB reads the DataFrame, or the reader raises.
+"""A DataFrame that is sent with default arguments reads back as DuckDB reads the DataFrame.
 
-Each error must name an argument or a spelling with which the same reader returns the right result.
+Queries never raise. Any other reader's error must name an argument with which it returns the right result.
 """
 
 import datetime as dt
@@ -63,6 +63,7 @@ def random_frame(rng: random.Random, field: str) -> pa.Table:
         {
             "id": range(ROWS),
             "ts": pa.array(rng.sample(sorted(times), ROWS), pa.timestamp("ns", "Europe/Berlin")),
+            "day": [FIRST_TIME.date() + dt.timedelta(days=rng.randrange(9)) for _ in range(ROWS)],
             field: [rng.randrange(5) for _ in range(ROWS)],
             "tip": [7 if row == tipped_row else None for row in range(ROWS)],
         }
@@ -132,9 +133,8 @@ def command(cluster: sl.Cluster, *arguments: str) -> bytes:
     return done.stdout
 
 
-def with_command(cluster: sl.Cluster, query: str, *, parse_dates: bool = False) -> list[tuple[Any, ...]]:
-    flags = ["--parse-dates"] if parse_dates else []
-    return rows_of(pa.ipc.open_stream(command(cluster, "sql", query, "--format", "arrow", *flags)).read_all())
+def with_command(cluster: sl.Cluster, query: str) -> list[tuple[Any, ...]]:
+    return rows_of(pa.ipc.open_stream(command(cluster, "sql", query, "--format", "arrow")).read_all())
 
 
 @pytest.mark.parametrize(
@@ -146,10 +146,9 @@ def test_queries(sent: Sent, reader: Callable[..., Any]) -> None:
     late_field = "SELECT id, tip AS x FROM orders WHERE tip > 0"
     assert read(late_field) == expected(sent, late_field)
 
-    ambiguous = f'SELECT id, "{sent.field}" AS x FROM orders'
-    with pytest.raises((ValueError, sl.JobError), match=f'"value.{sent.field}"'):
-        read(ambiguous)
-    assert read(ambiguous.replace(sent.field, f"value.{sent.field}")) == expected(sent, ambiguous)
+    named = f'SELECT id, "{sent.field}" AS x FROM orders WHERE "{sent.field}" > 2'
+    assert read(named) == expected(sent, named)
+    assert read(named.replace(sent.field, f"value.{sent.field}")) == expected(sent, named)
 
     in_order = "SELECT id, row_number() OVER (ORDER BY ts) AS x FROM orders"
     if reader is not with_pipeline:
@@ -157,14 +156,24 @@ def test_queries(sent: Sent, reader: Callable[..., Any]) -> None:
         assert read(in_order) == expected(sent, in_order)
 
     recent = "SELECT id, epoch_ns(ts) AS x FROM orders WHERE ts >= '2025-10-26 01:00'"
-    with pytest.raises((ValueError, sl.JobError), match="parse_dates=True"):
-        read(recent)
-    assert read(recent, parse_dates=True) == expected(sent, recent)
+    assert read(recent) == expected(sent, recent)
+
+    in_expressions = """
+        SELECT id, day - DATE '2025-10-01' + minute(ts::TIMESTAMPTZ) AS x FROM orders
+        WHERE coalesce(ts, ts) < '2025-10-26 01:00' AND day BETWEEN '2025-10-27' AND '2025-11-01'
+    """
+    assert read(in_expressions) == expected(sent, in_expressions)
+
+
+def test_methods_of_a_relation(sent: Sent) -> None:
+    condition = f"""ts >= '2025-10-26 01:00' AND day = '2025-10-28' AND "{sent.field}" = 1"""
+    found = sent.cluster.sql("FROM orders").filter(condition).select("id").fetchall()
+    assert sorted(found, key=repr) == expected(sent, f"SELECT id FROM orders WHERE {condition}")
 
 
 def test_the_sql_command(sent: Sent) -> None:
-    query = 'SELECT id, tip, "{}", row_number() OVER (ORDER BY ts) FROM orders'
-    assert with_command(sent.cluster, query.format(f"value.{sent.field}")) == expected(sent, query.format(sent.field))
+    query = f'SELECT id, tip, day, "{sent.field}", row_number() OVER (ORDER BY ts) FROM orders'
+    assert with_command(sent.cluster, query) == expected(sent, query)
 
 
 def test_windows(sent: Sent) -> None:
@@ -181,10 +190,9 @@ def test_windows(sent: Sent) -> None:
 
 
 def assert_equals_frame(sent: Sent, table: pa.Table) -> None:
-    """Compare all columns. Times may be text, and the field may have the prefix `value.`."""
-    field = f"value.{sent.field}" if f"value.{sent.field}" in table.column_names else sent.field
+    """Compare all columns. Times may be text."""
     times = table["ts"] if pa.types.is_timestamp(table["ts"].type) else table["ts"].cast(pa.string())
-    columns = [table["id"], times.cast(INSTANT).cast(pa.int64()), table[field], table["tip"]]
+    columns = [table["id"], times.cast(INSTANT).cast(pa.int64()), table[sent.field], table["tip"]]
     found = rows_of(pa.table(columns, ["id", "ts", "field", "tip"]))
     assert found == expected(sent, f'SELECT id, epoch_ns(ts), "{sent.field}", tip FROM orders')
 
@@ -236,10 +244,7 @@ def test_readers_with_a_fixed_schema(sent: Sent, read: Callable[[sl.Scan], pa.Ta
         with pytest.raises(ValueError, match=r"tip.*columns="):
             read(scan)
 
-    with pytest.raises(ValueError, match=f"value.{sent.field}"):
-        sent.topic.scan(value_format="json", columns=["id", sent.field]).to_pyarrow()
-
-    columns = ["id", "ts", f"value.{sent.field}", "tip"]
+    columns = ["id", "ts", sent.field, "tip"]
     assert_equals_frame(sent, read(sent.topic.scan(value_format="json", columns=columns)))
 
 
@@ -261,7 +266,7 @@ def test_the_scan_command(sent: Sent, output_format: str) -> None:
     except ValueError as error:
         if "--columns" not in str(error):
             raise
-        table = scan("--columns", f"id,ts,value.{sent.field},tip")
+        table = scan("--columns", f"id,ts,{sent.field},tip")
     assert_equals_frame(sent, table)
 
 
@@ -297,13 +302,18 @@ def test_columns_that_become_the_key_and_the_timestamp(sent: Sent) -> None:
             topic.scan(local_start, end)
         assert topic.scan(local_start.astimezone(), end).count() == len(right)
 
+        query = "SELECT id FROM timed WHERE ts >= ? AND ts < ?"
+        with pytest.raises(ValueError, match="astimezone"):
+            with_sql(client, query, params=[local_start, end])
+        assert with_sql(client, query, params=[local_start.astimezone(), end]) == right
+
 
 @pytest.mark.peer
 def test_sinks(sent: Sent) -> None:
     with postgres() as server:
         db = server.database()
         # PostgreSQL's timestamps have no nanoseconds.
-        db(f'CREATE TABLE orders (id int, ts text, "{sent.field}" int, tip int)')
+        db(f'CREATE TABLE orders (id int, ts text, day date, "{sent.field}" int, tip int)')
         sent.cluster.sink("sink", "orders", db.url, table="orders").run(until="latest")
         columns = zip(*db("SELECT * FROM orders"), strict=True)
     assert_equals_frame(sent, pa.table(list(map(pa.array, columns)), sent.frame.column_names))

@@ -271,7 +271,7 @@ def flights(cluster: sl.Cluster) -> sl.Topic:
 
 def test_json_columns_use_inferred_or_declared_types(flights: sl.Topic) -> None:
     # A field whose name clashes with a built-in column is renamed to `value.NAME`.
-    names = ["partition", "offset", "timestamp", "key", "carrier", "delay", "tags", "value.key", "headers"]
+    names = ["partition", "offset", "timestamp", "record:key", "carrier", "delay", "tags", "key", "headers"]
     assert flights.scan(value_format="json").columns == names
     assert flights.scan(value_format="json", columns=["value"]).columns == ["carrier", "delay", "tags", "key"]
     columns = ["offset", "carrier", "delay", "tags", "value.key"]
