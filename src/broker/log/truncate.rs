@@ -66,15 +66,16 @@ impl Log {
             ProducerStates::new()
         };
 
-        if empties_local_log {
+        let copy =
+            if empties_local_log { self.empty_first_segment_copy(offset) } else { Some(self.copy_before(offset)?) };
+        if let Some(copy) = copy {
+            SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
+            time_bounds::file::remove(self.file_cache.fs().as_ref(), &self.dir)?;
+            self.truncate_segments(offset, &copy.path, copy.size, now).inspect_err(|_| self.has_failed = true)?;
+        } else {
             // A tiered log keeps its records in the object store, and so keeps its log start offset.
             let log_start = if self.config.tiered.is_some() { self.log_start.min(offset) } else { offset };
             self.restart(offset, log_start, now)?;
-        } else {
-            SegmentCheckpoint::remove(self.file_cache.fs().as_ref(), &self.dir)?;
-            time_bounds::file::remove(self.file_cache.fs().as_ref(), &self.dir)?;
-            let copy = self.copy_before(offset)?;
-            self.truncate_segments(offset, &copy.path, copy.size, now).inspect_err(|_| self.has_failed = true)?;
         }
 
         if !producers.is_empty() && self.log_end == offset {
@@ -88,6 +89,16 @@ impl Log {
         self.producers = producers;
         self.write_snapshot(self.log_end, FsyncMode::Lazy)?;
         self.reload_producers(now)
+    }
+
+    /// Returns an empty replacement for the first segment if that starts at `offset`, so that a file records the log end
+    /// offset even during a crash. Without one, as on a full disk, the segment is removed and created again.
+    fn empty_first_segment_copy(&self, offset: Offset) -> Option<SegmentPrefixCopy> {
+        let is_first_offset = offset == self.segments[0].base_offset() && offset == self.local_log_start;
+        if offset == 0 || !is_first_offset || self.config.tiered.is_some() {
+            return None;
+        }
+        self.copy_before(offset).inspect_err(|error| tracing::debug!(%error, "removing the segment instead")).ok()
     }
 
     /// Copies the batches before `offset` from the segment that will become the active segment.
