@@ -80,7 +80,7 @@ impl ControllerCore {
     /// Returns whether this leader has resigned, or has heard from no majority for the quorum timeout.
     fn has_lost_quorum(&self) -> bool {
         let silent_ms = self.raft().data_metrics().borrow().millis_since_quorum_ack;
-        let quorum_timeout = self.timeouts.election * 2;
+        let quorum_timeout = self.quorum_timeout();
         let is_silent = silent_ms.is_some_and(|silent_ms| u128::from(silent_ms) > quorum_timeout.as_millis());
         self.peers.has_resigned() || is_silent && !self.quorum_acknowledged_within(quorum_timeout)
     }
@@ -281,7 +281,6 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
     // The pending disk operation, and the number of heartbeats for which openraft has been waiting on it.
     // The number of heartbeats without a majority response. Counting ticks excludes time when this process is paused.
     let mut unanswered_ticks = 0u32;
-    let quorum_timeout = core.timeouts.election * 2;
 
     loop {
         metrics.mark_unchanged();
@@ -298,6 +297,7 @@ pub(super) async fn send_heartbeats(core: Arc<ControllerCore>) {
                 let is_waiting_for_disk = core.store.is_raft_waiting.load(Ordering::Relaxed);
                 let is_disk_hung = is_waiting_for_disk && core.store.disk.health() == DiskHealth::Hung;
 
+                let quorum_timeout = core.quorum_timeout();
                 let is_reachable = core.quorum_reachable_within(quorum_timeout);
                 unanswered_ticks = if is_reachable { 0 } else { unanswered_ticks.saturating_add(1) };
                 let is_isolated = core.timeouts.heartbeat * unanswered_ticks > quorum_timeout;
@@ -342,7 +342,7 @@ async fn send_keepalives_if_responsive(core: Arc<ControllerCore>) {
         alive = raft.with_raft_state(|_| ()) => if alive.is_ok() {
             core.send_keepalives(KeepaliveTargets::SilentFollowers);
         },
-        () = core.clock.sleep(core.timeouts.election) => {}
+        () = core.clock.sleep(core.election_timeout()) => {}
     }
 }
 

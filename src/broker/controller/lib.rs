@@ -12,7 +12,7 @@
 //! | the openraft storage adapters | `storage`, `state_machine` |
 //! | communication between controllers | [`network`], `transport`, `wire`, `handlers` |
 //! | opening the log and choosing the address at startup | `startup` |
-//! | leader election | `election` |
+//! | leader election | `election`, `host_load` |
 //! | leader activation and resignation | `leadership`, `reachability` |
 //! | quorum contact and metadata age | `contact` |
 //! | takeover of Apache Kafka's metadata | `from_kafka` |
@@ -44,6 +44,7 @@ mod fetching;
 mod from_kafka;
 mod generations;
 mod handlers;
+mod host_load;
 mod identity;
 mod joining;
 mod journal;
@@ -248,7 +249,7 @@ impl Controller {
 
             let is_sole_voter = is_initial_voter && voters.len() == 1;
             let config = timeouts.openraft(is_sole_voter)?;
-            let raft = restart::start_raft(node.id, &config, &peers, &store, &state).await?;
+            let raft = restart::start_raft(node.id, &config, &timeouts, &peers, &store, &state).await?;
 
             let core = Arc::new(ControllerCore {
                 leadership: watch::Sender::new(QuorumLeadership::default()),
@@ -293,6 +294,7 @@ impl Controller {
         core.spawn(leadership::watch_quorum(core.clone()));
         core.spawn(leadership::send_heartbeats(core.clone()));
         core.spawn(election::run_election_timer(core.clone()));
+        core.spawn(host_load::measure(core.clone()));
         if !core.peers.fetches_log {
             core.spawn(joining::join(core.clone()));
         }
@@ -506,7 +508,7 @@ impl ControllerCore {
     /// Runs a request in the background, abandoning it after the response timeout.
     #[track_caller]
     fn spawn_request(&self, request: impl Future<Output = ()> + Send + 'static) {
-        let timeout = self.clock.sleep(self.timeouts.response);
+        let timeout = self.clock.sleep(self.peers.host_load.extend(self.timeouts.response));
         self.spawn(async move {
             tokio::select! {
                 () = request => {}

@@ -113,7 +113,7 @@ impl ControllerCore {
 
     /// Returns whether a node has recently responded to this leader.
     pub(super) fn is_responsive(&self, id: NodeId) -> bool {
-        self.peers.has_answered_within(id, self.timeouts.election * 2)
+        self.peers.has_answered_within(id, self.quorum_timeout())
     }
 
     /// Takes the membership lock. Fails if this node is not the active leader, or an earlier change removed it from the

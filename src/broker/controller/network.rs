@@ -15,7 +15,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use openraft::error::{InstallSnapshotError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable};
+use openraft::error::{
+    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, SnapshotMismatch, Unreachable,
+};
 use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse, VoteRequest,
@@ -36,6 +38,7 @@ use tokio::sync::Notify;
 
 use super::election::{self, CandidateStateMachine};
 use super::fetching::FallbackListener;
+use super::host_load::HostLoad;
 use super::joining::HELLO_TIMEOUT;
 use super::relay::ReplicationRelay;
 use super::staleness::{StaleVoterDetector, VoteGrantPolicy};
@@ -99,6 +102,7 @@ pub(super) struct QuorumPeers {
     cluster_id: Option<String>,
     network: Arc<dyn QuorumNetwork>,
     clock: SharedClock,
+    pub(super) host_load: HostLoad,
     addresses: RwLock<HashMap<NodeId, HostPort>>,
     follower_contacts: RwLock<HashMap<NodeId, FollowerContactTimes>>,
     /// The controllers that could not be reached by the last request.
@@ -158,6 +162,7 @@ impl QuorumPeers {
             cluster_id,
             network,
             clock,
+            host_load: HostLoad::default(),
             addresses: RwLock::new(addresses),
             follower_contacts: RwLock::default(),
             unreachable: Mutex::default(),
@@ -431,13 +436,17 @@ impl QuorumPeers {
 
 /// Creates openraft's connections to the other controllers.
 #[derive(Debug, Clone)]
-pub(super) struct PeerConnectionFactory(pub(super) Arc<QuorumPeers>);
+pub(super) struct PeerConnectionFactory {
+    pub(super) peers: Arc<QuorumPeers>,
+    pub(super) response_timeout: Duration,
+}
 
 impl RaftNetworkFactory<RaftTypeConfig> for PeerConnectionFactory {
     type Network = PeerConnection;
 
     async fn new_client(&mut self, target: NodeId, node: &QuorumNode) -> PeerConnection {
-        PeerConnection { peers: self.0.clone(), target: QuorumNode { id: target, ..node.clone() } }
+        let target = QuorumNode { id: target, ..node.clone() };
+        PeerConnection { peers: self.peers.clone(), target, response_timeout: self.response_timeout }
     }
 }
 
@@ -446,6 +455,7 @@ impl RaftNetworkFactory<RaftTypeConfig> for PeerConnectionFactory {
 pub(super) struct PeerConnection {
     peers: Arc<QuorumPeers>,
     target: QuorumNode,
+    response_timeout: Duration,
 }
 
 impl PeerConnection {
@@ -491,7 +501,14 @@ impl RaftNetwork<RaftTypeConfig> for PeerConnection {
             self.peers.network.append(&to, message)
         };
 
-        let response = self.peers.send_request(&to, sending).await?;
+        let response = tokio::select! {
+            biased;
+            response = self.peers.send_request(&to, sending) => response?,
+            // Unlike `Unreachable`, this error makes openraft retry without a backoff.
+            () = self.peers.clock.sleep(self.peers.host_load.extend(self.response_timeout)) => {
+                return Err(NetworkError::new(&AnyError::error("no response in time")).into());
+            }
+        };
         check_error_code(response.error_code)?;
         if response.has_disconnected_broker {
             self.peers.disconnection_reported.notify_waiters();

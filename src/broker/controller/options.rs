@@ -11,6 +11,7 @@ use strandline_config::{ConfigValues, broker as key};
 use strandline_connection::NodeDialer;
 
 use super::error::ControllerError;
+use super::host_load::MAX_EXTENSION;
 use super::network::QuorumNetwork;
 use super::types::QuorumNode;
 
@@ -86,9 +87,9 @@ impl QuorumTimeouts {
             ..Config::default()
         };
         let config = config.validate().map_err(|error| ControllerError::Ended(error.to_string()))?;
-        // openraft also uses this interval as its request timeout. It may exceed the election timeout, because
-        // followers receive keepalives while a response is pending.
-        Ok(Arc::new(Config { heartbeat_interval: millis(self.response), ..config }))
+        // openraft also uses this interval as its request timeout, which `PeerConnection` shortens according to the
+        // load. It may exceed the election timeout, because followers receive keepalives while a response is pending.
+        Ok(Arc::new(Config { heartbeat_interval: millis(self.response + MAX_EXTENSION), ..config }))
     }
 }
 

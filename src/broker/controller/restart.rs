@@ -23,6 +23,7 @@ use strandline_common::ids::NodeId;
 
 use super::error::ControllerError;
 use super::network::{PeerConnectionFactory, QuorumPeers};
+use super::options::QuorumTimeouts;
 use super::runtime::SUPERVISOR;
 use super::state_machine::{AppliedMetadataState, MetadataStateMachine};
 use super::storage::{RaftLogStore, SharedMetadataLog};
@@ -33,6 +34,7 @@ use super::{ControllerCore, quorum_stopped_error};
 pub(super) async fn start_raft(
     node: NodeId,
     config: &Arc<Config>,
+    timeouts: &QuorumTimeouts,
     peers: &Arc<QuorumPeers>,
     store: &Arc<SharedMetadataLog>,
     state: &Arc<AppliedMetadataState>,
@@ -44,8 +46,8 @@ pub(super) async fn start_raft(
     }
 
     let machine = MetadataStateMachine { state: state.clone(), store: store.clone() };
-    let starting =
-        Raft::new(node, config.clone(), PeerConnectionFactory(peers.clone()), RaftLogStore(store.clone()), machine);
+    let network = PeerConnectionFactory { peers: peers.clone(), response_timeout: timeouts.response };
+    let starting = Raft::new(node, config.clone(), network, RaftLogStore(store.clone()), machine);
     let raft = SUPERVISOR.scope(store.tasks.supervisor().clone(), starting).await;
     raft.map_err(|error| quorum_stopped_error(store, &error))
 }
@@ -69,7 +71,8 @@ impl ControllerCore {
             self.replace_damaged_files().await.inspect_err(|error| drop(self.store.record_failure(error)))?;
         }
 
-        let raft = start_raft(self.node.id, &self.config, &self.peers, &self.store, &self.state).await?;
+        let raft =
+            start_raft(self.node.id, &self.config, &self.timeouts, &self.peers, &self.store, &self.state).await?;
         *self.raft.write() = raft;
         self.raft_restarted.send_replace(());
         self.elect_sole_voter().await

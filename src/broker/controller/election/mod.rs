@@ -81,7 +81,6 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
     let seed = core.timeouts.seed.map(|seed| seed.wrapping_add(core.node.id.unsigned_abs().into()));
     let mut rng = StdRng::seed_from_u64(seed.unwrap_or_else(random::value));
     let max_jitter = core.timeouts.max_election_jitter;
-    let election_timeout = core.timeouts.election;
     let mut raft_restarted = core.raft_restarted.subscribe();
     let mut metrics = core.raft().server_metrics();
     let mut has_tried = false;
@@ -95,6 +94,7 @@ pub(super) async fn run_election_timer(core: Arc<ControllerCore>) {
             (is_eligible, metrics.vote.committed)
         };
 
+        let election_timeout = core.election_timeout();
         let backoff = 1 << lost_elections.min(MAX_BACKOFF_EXPONENT);
         let jitter = (max_jitter * backoff).mul_f64(rng.random_range(0.0..1.0));
         // Wait the full timeout only if a leader may still be alive.
@@ -132,7 +132,7 @@ impl ControllerCore {
     /// Returns whether a leader or a candidate has sent a request within the election timeout.
     pub(super) fn has_contact(&self) -> bool {
         let last = *self.last_contact.lock();
-        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.timeouts.election
+        !last.is_zero() && self.clock.monotonic().saturating_sub(last) < self.election_timeout()
     }
 
     /// Returns whether this node must reject pre-votes, because it is the leader, follows a leader, or is in an

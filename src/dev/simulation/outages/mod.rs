@@ -16,7 +16,7 @@
 //! | silent nodes | a silent broker is fenced within 2.5 s, but a shorter pause fences nobody ([`silent_nodes`]) |
 //! | client refresh | only a fencing for silence closes connections: those of librdkafka, eight times, without duplicating a record ([`client_refresh`]) |
 //! | slow nodes | a slow broker stops delaying writes within seconds, without breaking the minimum ISR or flapping ([`slow_nodes`]) |
-//! | overload | voters on an overloaded host elect a controller, and keep it ([`overload`]) |
+//! | overload | voters on an overloaded host elect a controller that can commit changes ([`overload`]) |
 //! | no extra network requirements | DNS faults, firewalls and changed addresses only delay a node ([`pod_networks`]) |
 //!
 //! Brokers open their logs on other threads and draw their own random numbers, so a seed reproduces the faults but not
