@@ -107,4 +107,6 @@ class PipelineStatus(JobStatus):
         """Show all counts."""
         wal = "" if self.wal_bytes is None else f", wal_bytes={self.wal_bytes}"
         wait = "" if self.waits_for is None else f", waits_for={self.waits_for!r}"
-        return f"{_Counts.__repr__(self)[:-1]}, used={self.used}, waiting={self.waiting}{wal}{wait})"
+        closed_at = "" if self.closed_at is None else f", closed_at={self.closed_at.isoformat()}"
+        counts = f"read={self.read}, written={self.written}, rejected={self.rejected}, lag={self.lag}{closed_at}"
+        return f"PipelineStatus({counts}, used={self.used}, waiting={self.waiting}{wal}{wait})"

@@ -11,8 +11,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple, SupportsIndex, cast
 
 from strandline._base.arguments import convert
 from strandline._base.optional import needs
+from strandline._jobs import registry
+from strandline._jobs.identity import state_topic_of
 from strandline._sql import hints, job_tables, names, query_columns, stale, syntax
 from strandline._sql.pushdown import Pushdown
+from strandline._strandline import DataDir
 from strandline.scan import Scan, _latest as latest, _reading as reading
 from strandline.scan._progress import Display
 
@@ -20,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection
 
     from strandline._sql.syntax import Name
-    from strandline._strandline import Client, Cluster, DataDir, NativeScan
+    from strandline._strandline import Client, Cluster, NativeScan
 
 # One shared database per process ID for simple queries, because opening a database takes as long as a small query.
 _SHARED: dict[int, Any] = {}
@@ -60,7 +63,7 @@ def sql(
 
     if _shows_tables(read):
         query = _with_listing(duckdb, query)
-        keyword_tables = {**keyword_tables, _LISTING: _listing({*client.topics(), *keyword_tables})}
+        keyword_tables = {**keyword_tables, _LISTING: _listing({*_data_topics(client), *keyword_tables})}
 
     known_topics = client.topics(internal=True)
     resolved = names.resolve(duckdb, connection, client, read, keyword_tables, known_topics, job_tables.find_when_ready)
@@ -211,6 +214,19 @@ def _with_listing(duckdb: Any, query: str) -> str:
             end = data.index(second.text.encode(), second.start) + len(second.text)
             data = data[: first.start] + f"FROM {_LISTING}".encode() + data[end:]
     return data.decode()
+
+
+def _data_topics(client: Cluster | Client | DataDir) -> list[str]:
+    """Return all topics except those in which jobs keep their state and watermarks."""
+    topics = client.topics()
+    if isinstance(client, DataDir):
+        return topics
+
+    jobs = registry.read(client).jobs
+    state_topics = {state_topic_of(job["name"]) for job in jobs}
+    hidden = state_topics | {f"{output}-watermarks" for job in jobs for output in job.get("outputs", ())}
+    changelog_prefixes = tuple(f"{topic}-" for topic in state_topics)
+    return [topic for topic in topics if topic not in hidden and not topic.startswith(changelog_prefixes)]
 
 
 def _listing(tables: Collection[str]) -> Any:

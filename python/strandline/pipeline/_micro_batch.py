@@ -98,6 +98,8 @@ class MicroBatchLoop:
             self._open_partitions()
         if may_have_lost_state:
             self._warn_of_lost_state()
+        if self._origin is None:
+            self._warn_of_changed_query(saved.get("query"))
 
         for name in spec.rows:
             self.readers[name].cursor.restore_epochs(inputs.get(name, {}).get("epochs"))
@@ -136,6 +138,12 @@ class MicroBatchLoop:
             message = f"pipeline {self.spec.name!r} has no state in {self.spec.state_topic}, but its group has offsets"
             effect = "it restarts from the configured start position and may write duplicate results"
             warnings.warn(f"{message}: {effect}", stacklevel=1)
+
+    def _warn_of_changed_query(self, saved_digest: int | None) -> None:
+        digests = {saved_digest, self.spec.query_digest}
+        if len(digests) > 1 and None not in digests:
+            message = "has a changed query, which applies only to new rows: reset(clear=True) recomputes the output"
+            self.reporter.log_once("changed query", message)
 
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
@@ -416,6 +424,7 @@ class MicroBatchLoop:
             "run": self.context.run_id,
             "settings": self.spec.settings(),
             "times": self.spec.times(),
+            "query": self.spec.query_digest,
             "inputs": inputs,
             "windows": self.windows.state(),
             "ranks": self.merge.state(),

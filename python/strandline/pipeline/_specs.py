@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from strandline._base.arguments import convert
+from strandline._jobs.cursor import digest
 from strandline._jobs.identity import JobId
 from strandline._jobs.topics import RECORD_COLUMNS as RECORD_COLUMNS
 from strandline._schemas import for_scan, is_by_topic, plain
@@ -351,6 +353,15 @@ class Spec:
     def sql(self) -> Sql | None:
         """The parsed properties of the SQL, or `None` if the query is a function."""
         return parse_all(self.statements) if isinstance(self.query, str | dict) else None
+
+    @cached_property
+    def query_digest(self) -> int | None:
+        """A hash of the SQL or of the function's source, ignoring whitespace. `None` if the source is unavailable."""
+        try:
+            texts = self.statements or [inspect.getsource(cast("Any", self.query))]
+        except (OSError, TypeError):
+            return None
+        return digest([text.split() for text in texts])
 
     @property
     def statements(self) -> tuple[str, ...]:

@@ -39,6 +39,7 @@ class PipelineState(State, total=False):
 
     settings: dict[str, Any]
     times: dict[str, str]
+    query: int | None
     inputs: dict[str, dict[str, Any]]
     windows: dict[str, Any]
     ranks: dict[str, dict[str, int]]

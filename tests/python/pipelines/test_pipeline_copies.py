@@ -95,3 +95,23 @@ def test_a_mixed_type_field_warns_only_if_the_query_reads_it(
     with caplog.at_level(logging.WARNING, "strandline"):
         assert len(run(cluster, "SELECT n FROM mixed", "mixed")) == 2
     assert "extra" not in caplog.text
+
+
+def test_an_edited_query_logs_that_the_output_is_kept(cluster: sl.Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    run(cluster, "FROM orders WHERE amount > 100")
+    run(cluster, "FROM orders\nWHERE amount > 100")
+    assert "changed query" not in caplog.text
+
+    assert len(run(cluster, "FROM orders WHERE amount > 10")) == 1
+    assert "has a changed query" in caplog.text
+
+
+def test_show_tables_omits_the_state_of_jobs(cluster: sl.Cluster) -> None:
+    cluster.create_topic("order-state")
+    run(cluster, "SELECT window_start, count(*) AS n FROM orders GROUP BY ALL", window="1h")
+    assert {"p-state", "out-watermarks"} <= set(cluster.topics())
+    assert cluster.sql("FROM (SHOW TABLES) WHERE name <> 'p-rejected'").fetchall() == [
+        ("order-state",),
+        ("orders",),
+        ("out",),
+    ]
