@@ -23,9 +23,14 @@ def cluster() -> Iterator[sl.Cluster]:
         yield cluster
 
 
+def messages(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
+    with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+        return list(consumer)
+
+
 def run(cluster: sl.Cluster, query: str, inputs: Any = "orders", **options: Any) -> list[tuple[bytes | None, Any]]:
     cluster.pipeline("p", query, inputs=inputs, output="out", **options).run(until="end")
-    return [(message.key, message.json()) for message in cluster.topic("out").messages()]
+    return [(message.key, message.json()) for message in messages(cluster, "out")]
 
 
 @pytest.mark.parametrize(

@@ -36,7 +36,7 @@ def run(cluster: sl.Cluster, **options: Any) -> list[int]:
 
 
 def rejected_offsets(cluster: sl.Cluster) -> list[int]:
-    return written(cluster, "p-rejected", "value.offset")
+    return written(cluster, "p-rejected", "offset")
 
 
 @pytest.mark.parametrize("window", ["1s", SESSIONS], ids=["tumbling", "sessions"])

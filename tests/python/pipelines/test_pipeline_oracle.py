@@ -159,7 +159,7 @@ def test_output_matches_oracle_under_random_crashes_and_batch_sizes(
     expected = database.sql(query)
     assert rows_of(read(own, "out"), expected.columns) == Counter(expected.fetchall())
     assert rejected
-    assert rows_of(read(own, "p-rejected"), ["topic", "value.partition", "value.offset"]) == rejected
+    assert rows_of(read(own, "p-rejected"), ["topic", "partition", "offset"]) == rejected
 
 
 @pytest.mark.soak

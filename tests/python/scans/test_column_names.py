@@ -28,6 +28,11 @@ def cluster() -> Iterator[sl.Cluster]:
         yield cluster
 
 
+def messages(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
+    with cluster.consumer(topic, start="earliest", stop_at_end=True) as consumer:
+        return list(consumer)
+
+
 def with_sql(cluster: sl.Cluster, query: str) -> list[Any]:
     return [row[1] for row in sorted(cluster.sql(query).fetchall())]
 
@@ -184,7 +189,7 @@ def test_a_field_that_appears_later_stops_a_view(cluster: sl.Cluster) -> None:
 def test_a_field_that_appears_later_stops_a_pipeline_that_uses_its_name(cluster: sl.Cluster) -> None:
     def run(name: str, query: str) -> list[Any]:
         cluster.pipeline(name, query, inputs="plain", output=name).run(until="latest")
-        return [message.json() for message in cluster.topic(name).messages()]
+        return [message.json() for message in messages(cluster, name)]
 
     run("named", 'SELECT "offset" AS x FROM plain')
     run("copied", "FROM plain")
@@ -206,7 +211,7 @@ def test_jobs_of_an_earlier_release_keep_their_names_and_types(cluster: sl.Clust
     put(cluster, "dated", {1: {"n": 1, "offset": 10, "day": "2026-03-02"}})
     for job in (pipeline, copy, view):
         job.run(until="latest")
-        states = cluster.topic(f"{job.name}-state").messages()
+        states = messages(cluster, f"{job.name}-state")
         *_, checkpoint = (state for state in states if re.search(new_entries, state.value or b""))
         earlier = re.sub(new_entries, b"unused", checkpoint.value or b"")
         with cluster.producer() as producer:
@@ -216,9 +221,9 @@ def test_jobs_of_an_earlier_release_keep_their_names_and_types(cluster: sl.Clust
     put(cluster, "dated", {2: {"n": 2, "offset": 20, "day": "2026-03-03"}})
     for job in (pipeline, copy, view, view):
         job.run(until="latest")
-    assert cluster.topic("out").messages()[-1].json() == expected
+    assert messages(cluster, "out")[-1].json() == expected
     assert cluster.sql("FROM views.v WHERE n = 2").fetchall() == [(*expected.values(),)]
-    assert cluster.topic("copy").messages()[-1].json().items() >= {"offset": 1, "value.offset": 20}.items()
+    assert messages(cluster, "copy")[-1].json().items() >= {"offset": 1, "value.offset": 20}.items()
 
 
 @pytest.mark.parametrize("engine", [with_sql, with_view])
