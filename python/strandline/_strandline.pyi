@@ -5901,7 +5901,7 @@ class DataDir:
         value_format: ValueReading = "auto",
         schema: ReadSchema | None = None,
         key_schema: ReadSchema | None = None,
-        parse_dates: bool | Sequence[str] = False,
+        parse_dates: bool | Sequence[str] = True,
         errors: Literal["raise", "null", "column"] = "raise",
         **tables: Any,
     ) -> duckdb.DuckDBPyRelation:
@@ -7700,6 +7700,12 @@ class NativeStream:
         """Commit as the next read would: only if the stream has a group and commits automatically."""
     def limit_commits(self, offsets: dict[int, int]) -> None:
         """Never commit beyond these offsets, until the next call. Other partitions have no limit."""
+    def note_poll(self) -> None:
+        """Record that the reader has asked for more rows, which a merge serves without a read."""
+    def is_rewound(self) -> bool:
+        """Return whether `send_offsets` has rewound the stream since its last read."""
+    def rewind_uncommitted(self) -> None:
+        """Continue at the first row that has been read but not committed."""
     def end_offsets(self) -> dict[int, int]:
         """Return the offset after the last readable record of each partition."""
     def commit(self) -> None:

@@ -259,9 +259,25 @@ class OrderedMerge:
             self._current_batch = _YieldedBatch(release, len(rows), get_ident())
             yield index, rows
             self._current_batch = None
+            self._note_poll()
             self.check_not_stopped()
             if monotonic() >= self._next_commit_at:
                 self._commit()
+
+    def _note_poll(self) -> None:
+        """Tell the streams that the caller has dropped the last batch, which matters if its transaction aborted."""
+        if self._is_rewound():
+            self.stop()
+            return
+        for stream in self._streams:
+            with suppress(ClosedError):
+                stream.note_poll()
+
+    def _is_rewound(self) -> bool:
+        """Return whether `send_offsets` has moved a stream back to the rows of an aborted transaction."""
+        with suppress(ClosedError):
+            return any(not stream.closed[1] and stream.is_rewound() for stream in self._streams)
+        return False
 
     def _commit(self) -> None:
         """Commit the yielded rows of the streams that commit automatically."""
@@ -397,10 +413,14 @@ class OrderedMerge:
         if self._is_stopped:
             return
         self._is_stopped = True
+        is_rewound = self._is_rewound()
 
         for source, positions in zip(self._inputs, self.positions(), strict=False):
             with suppress(ClosedError):
                 _set_paused(source, set())
+                if is_rewound and source.native.group_id is not None:
+                    # The aborted rows may belong to any of the streams.
+                    source.native.rewind_uncommitted()
                 read_to = source.native.positions
                 assigned = {name.partition for name in source.native.assignment() or []}
                 behind = {number: offset for number, offset in positions.items() if offset < read_to.get(number, 0)}

@@ -428,6 +428,7 @@ pub fn offsets_to_send(
     let result = runtime::wait(given.py(), async { reader.offsets_to_send(transactional_id) })?;
     if result.is_err() {
         inner.positions.lock().clone_from(reader.positions());
+        inner.is_at_end.store(false, Ordering::Release);
     }
 
     let input = reader.uncommitted_records().clone();
@@ -590,6 +591,27 @@ impl NativeStream {
     fn limit_commits(&self, py: Python<'_>, offsets: BTreeMap<i32, Offset>) -> PyResult<()> {
         self.inner.get()?.lock_reader(py)?.limit_commits(offsets);
         Ok(())
+    }
+
+    /// Record that the reader has asked for more rows, which a merge serves without a read.
+    fn note_poll(&self, py: Python<'_>) -> PyResult<()> {
+        self.inner.get()?.lock_reader(py)?.uncommitted_records().lock().note_poll();
+        Ok(())
+    }
+
+    /// Return whether `send_offsets` has rewound the stream since its last read.
+    fn is_rewound(&self, py: Python<'_>) -> PyResult<bool> {
+        Ok(self.inner.get()?.lock_reader(py)?.uncommitted_records().lock().is_rewound())
+    }
+
+    /// Continue at the first row that has been read but not committed.
+    fn rewind_uncommitted(&self, py: Python<'_>) -> PyResult<()> {
+        let inner = self.inner.get()?;
+        let mut reader = inner.lock_reader(py)?;
+        let result = runtime::wait(py, async { reader.rewind_uncommitted() })?;
+        inner.positions.lock().clone_from(reader.positions());
+        inner.is_at_end.store(false, Ordering::Release);
+        result.map(drop).map_err(errors::client)
     }
 
     /// Leave the group and close all connections; a second call does nothing.

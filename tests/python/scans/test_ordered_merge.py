@@ -144,6 +144,37 @@ def test_transaction_commits_only_yielded_rows(own: sl.Cluster) -> None:
     until("the yielded rows are committed", lambda: committed(own, "a") == {0: 2})
 
 
+@pytest.mark.parametrize("retries", [False, True])
+def test_an_abort_never_skips_merged_rows(own: sl.Cluster, retries: bool) -> None:
+    send(own, "a", [1, 3, 5])
+    send(own, "b", [2, 4])
+    streams = [bounded(own, topic, group_id=topic, commit=False) for topic in "ab"]
+    producer = own.producer(transactional_id="t")
+    failures = [2]
+
+    def copy(batch: pa.RecordBatch) -> None:
+        with producer.transaction() as transaction:
+            producer.send_table("copy", batch.select(["ts"]))
+            if batch["ts"].to_pylist() == failures:
+                raise LookupError(failures.pop())
+            for stream in streams:
+                transaction.send_offsets(stream)
+
+    def run() -> None:
+        for _, batch in sl.merge(*streams, time="ts"):
+            try:
+                copy(batch)
+            except LookupError:
+                if retries:
+                    copy(batch)
+
+    if not retries:
+        with pytest.raises(sl.errors.TransactionAbortableError):
+            run()
+    run()
+    assert own.topic("copy").to_polars(value_format="json")["ts"].to_list() == [1, 2, 3, 4, 5]
+
+
 def test_abandoned_merge_returns_its_buffered_rows_to_the_streams(own: sl.Cluster) -> None:
     send(own, "a", [1, 3, 5])
     send(own, "b", [2, 4])

@@ -29,9 +29,16 @@ pub struct UncommittedRecords {
     aborts: Vec<AbortedInput>,
     /// Whether the reader was rewound since its last poll, so that the application holds outdated records.
     is_rewound: bool,
+    /// Whether a merge holds returned records that the application has not received. No commit reaches their end.
+    pub is_read_ahead: bool,
 }
 
 impl UncommittedRecords {
+    /// Returns whether the reader was rewound since its last poll.
+    pub fn is_rewound(&self) -> bool {
+        self.is_rewound
+    }
+
     /// Records that the application asks for more records.
     #[inline]
     pub fn note_poll(&mut self) {
@@ -78,7 +85,8 @@ impl UncommittedRecords {
             range.start = range.start.max(committed(partition));
             !range.is_empty()
         });
-        self.retain_aborted(|partition, end| committed(partition) < end);
+        let is_read_ahead = self.is_read_ahead;
+        self.retain_aborted(|partition, end| !is_read_ahead && committed(partition) < end);
     }
 
     /// Forgets the records of partitions that the application has repositioned, or that were reassigned.

@@ -112,11 +112,6 @@ impl TopicTailReader {
     }
 
     fn check_aborted_input(&mut self, transactional_id: &str) -> Result<(), ClientError> {
-        // With commit limits, the caller reads ahead, so a read does not mean that it has dropped earlier rows.
-        if !self.commit_limits.is_empty() {
-            return Ok(());
-        }
-
         let mut records = self.uncommitted_records.lock();
         records.retain_partitions(&self.consumer.assignment());
         let Some(offsets) = records.take_rewind(transactional_id, None) else { return Ok(()) };
@@ -135,12 +130,7 @@ impl TopicTailReader {
             return Ok(());
         }
 
-        let mut records = self.uncommitted_records.lock();
-        records.retain_partitions(&self.consumer.assignment());
-        let offsets = records.take_starts();
-        drop(records);
-
-        if !offsets.is_empty() {
+        if self.rewind_uncommitted()? {
             tracing::warn!(
                 target: "strandline::client",
                 "an exception left the loop over topic {}, so its last batch is delivered again. To skip a batch, catch \
@@ -148,7 +138,21 @@ impl TopicTailReader {
                 self.topic
             );
         }
-        self.set_positions(&offsets.into_iter().map(|(name, offset)| (name.partition, offset)).collect())
+        Ok(())
+    }
+
+    /// Rewinds to the first returned row that is not committed in each partition. Returns whether there was any.
+    ///
+    /// # Errors
+    /// [`ClientError::Closed`] if the reader is closed.
+    pub fn rewind_uncommitted(&mut self) -> Result<bool, ClientError> {
+        let mut records = self.uncommitted_records.lock();
+        records.retain_partitions(&self.consumer.assignment());
+        let offsets = records.take_starts();
+        drop(records);
+
+        self.set_positions(&offsets.iter().map(|(name, offset)| (name.partition, *offset)).collect())?;
+        Ok(!offsets.is_empty())
     }
 
     /// Returns the state to which transactions report their commits and aborts.
@@ -158,6 +162,7 @@ impl TopicTailReader {
 
     /// Replaces the highest offsets that may be committed, for a caller that holds back some of the returned rows.
     pub fn limit_commits(&mut self, limits: BTreeMap<i32, Offset>) {
+        self.uncommitted_records.lock().is_read_ahead = !limits.is_empty();
         self.commit_limits = limits;
     }
 
