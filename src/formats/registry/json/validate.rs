@@ -20,6 +20,9 @@ use crate::error::SchemaViolation;
 const BASE_URI: &str = "registry:///";
 /// The maximum size of a compiled pattern, in bytes. Each repetition of a class such as `\p{L}` takes about 50 kB.
 const MAX_PATTERN_BYTES: usize = 32 << 20;
+/// The size that a schema's compiled patterns share equally, although each may always use [`MIN_PATTERN_BYTES`].
+const TOTAL_PATTERN_BYTES: usize = 128 << 20;
+const MIN_PATTERN_BYTES: usize = 1 << 20;
 
 /// The keywords introduced after draft 7.
 const NEWER: [&str; 6] = [
@@ -60,6 +63,23 @@ impl JsonSchema {
             }
         }
         self.documents.iter().any(|(_, document)| has(document.root(), keys))
+    }
+
+    fn max_pattern_bytes(&self) -> usize {
+        fn count_patterns(value: &Value) -> usize {
+            let in_member = |(key, value): (&String, &Value)| match (key.as_str(), value) {
+                ("pattern", Value::String(_)) => 1,
+                ("patternProperties", Value::Object(patterns)) => patterns.len() + count_patterns(value),
+                _ => count_patterns(value),
+            };
+            match value {
+                Value::Object(members) => members.iter().map(in_member).sum(),
+                Value::Array(items) => items.iter().map(count_patterns).sum(),
+                _ => 0,
+            }
+        }
+        let count: usize = self.documents.iter().map(|(_, document)| count_patterns(document.root())).sum();
+        (TOTAL_PATTERN_BYTES / count.max(1)).clamp(MIN_PATTERN_BYTES, MAX_PATTERN_BYTES)
     }
 
     /// Validates JSON text against the subschema `node`.
@@ -114,7 +134,7 @@ impl JsonSchema {
             .should_validate_formats(false)
             .without_content_encoding_support("base64")
             .without_content_media_type_support("application/json")
-            .with_pattern_options(PatternOptions::fancy_regex().size_limit(MAX_PATTERN_BYTES));
+            .with_pattern_options(PatternOptions::fancy_regex().size_limit(self.max_pattern_bytes()));
         // A referenced schema is not checked against the metaschema, so a malformed annotation blocks no values.
         let fragment = utf8_percent_encode(&pointer, NON_ALPHANUMERIC).to_string().replace("%2F", "/");
         options.build(&json!({ "$ref": format!("{BASE_URI}#{fragment}") })).map_err(|error| error.to_string())
