@@ -109,6 +109,8 @@ def _column_references(read: syntax.Reads) -> Iterator[list[str]]:
 
 def unknown_columns(read: syntax.Reads, scans: Iterable[NativeScan]) -> list[list[str]]:
     """Return the lowercase parts of each name in a query that is neither a field of these scans nor an alias."""
-    known = {field.name.lower() for scan in scans for _, field in _nested(reading.schema(scan))}
-    known.update(node["alias"].lower() for node in syntax.nodes(read.trees) if "class" in node)
-    return [parts for parts in _column_references(read) if parts[-1] not in known]
+    fields = [field for scan in scans for field in reading.schema(scan)]
+    columns = {field.name.lower() for field in fields}
+    columns.update(node["alias"].lower() for node in syntax.nodes(read.trees) if "class" in node)
+    known = columns | {field.name.lower() for _, field in _nested(fields)}
+    return [parts for parts in _column_references(read) if parts[-1] not in known or columns.isdisjoint(parts)]

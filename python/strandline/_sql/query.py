@@ -121,9 +121,9 @@ def sql(
                 with suppress(duckdb.BinderException):
                     return bind(scans, None)
                 # The sample may have missed a rare field, and the scanned range may lack an optional one.
-                for name, scan in scans.items():
+                for key, scan in scans.items():
                     if reading.accepts_new_fields(scan):
-                        scans[name] = query_columns.spelled(scan.widened_to_topic(), references[name])
+                        scans[key] = query_columns.spelled(scan.widened_to_topic(), references[key])
             # Bind all columns, so that the error for a misspelled name suggests a match.
             return bind(scans, None)
         except duckdb.BinderException as error:

@@ -104,11 +104,19 @@ def references_to(duckdb: Any, query: str, read: Reads, table: Name) -> TableRef
 
     names: set[str] = set()
     for node in nodes(read.trees):
-        names.update(column.lower() for column in node.get("using_columns", ()))
+        names.update(column.lower() for column in (*node.get("using_columns", ()), *_modified_by_star(node)))
         if node.get("class") == "COLUMN_REF":
             parts = [part.lower() for part in node["column_names"]]
             names.add(next((part for part in parts if part not in qualifiers), parts[-1]))
     return TableReferences(frozenset(names), frozenset(aliases))
+
+
+def _modified_by_star(node: Node) -> Iterator[str]:
+    """Yield the columns in the EXCLUDE, REPLACE and RENAME clauses of a `*`."""
+    yield from node.get("exclude_list", ())
+    yield from (entry["column"] for entry in node.get("qualified_exclude_list", ()))
+    yield from (entry["key"] for entry in node.get("replace_list", ()))
+    yield from (entry["key"]["column"] for entry in node.get("rename_list", ()))
 
 
 def _references_in_tokens(duckdb: Any, query: str) -> TableReferences:

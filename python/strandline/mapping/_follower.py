@@ -274,7 +274,9 @@ class Follower:
             # A partition that the previous check lacks was read from its beginning.
             if (start := previous.ends.get(partition, end)) < end:
                 ranges[partition.partition] = start, end
-        if ranges and await asyncio.to_thread(may_have_lost_tombstones, self._client, self.topic, ranges, max_age):
+        if not ranges:
+            return
+        if await asyncio.to_thread(may_have_lost_tombstones, self._client, self.topic, ranges, max_age):
             raise errors.OffsetOutOfRangeError(
                 "it was stale for longer than delete.retention.ms, so it may lack deletions"
             )

@@ -34,7 +34,7 @@ def legacy_record_names(spec: Spec, name: str) -> list[str]:
 def with_field_names(table: pa.Table, record_first: Collection[str]) -> pa.Table:
     """Mark the record columns of scanned rows, and give each field its own name unless that is in `record_first`."""
     table = with_marks(table, [column for column in RECORD_COLUMNS if column in table.column_names])
-    names = {}
+    names: dict[str, str] = {}
     for column in RECORD_COLUMNS:
         if f"value.{column}" in table.column_names and column not in record_first:
             names |= {column: f"record:{column}", f"value.{column}": column}

@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 from strandline._base.arrow import as_table
 from strandline._base.optional import needs
 from strandline._sending import duck
-from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.scan._arrays import alike_names, has, parts_of, replaced
 
 if TYPE_CHECKING:
@@ -21,8 +21,12 @@ if TYPE_CHECKING:
 def for_sql(name: str, table: pa.Table, used_columns: frozenset[str] | None) -> pa.Table:
     """Return an input table for DuckDB, and raise if two of its names differ only in case.
 
-    Nested names are checked only in `used_columns`, or in all columns if that is `None`.
+    Nested names are checked only in `used_columns`, or in all columns if that is `None`. A record column is
+    dropped if its name differs only in case from a field.
     """
+    shadowed = {column.lower() for column in table.column_names if not column.islower()}.intersection(RECORD_COLUMNS)
+    table = table.select([column for column in table.column_names if column not in shadowed])
+
     # Check the top-level names of unread columns too, because DuckDB could rename a duplicate to a used name.
     fields = [
         field if used_columns is None or field.name.lower() in used_columns else field.with_type(pa.null())

@@ -359,7 +359,7 @@ class Spec:
         """A hash of the SQL or of the function's source, ignoring whitespace. `None` if the source is unavailable."""
         try:
             texts = self.statements or [inspect.getsource(cast("Any", self.query))]
-        except (OSError, TypeError):
+        except OSError, TypeError:
             return None
         return digest([text.split() for text in texts])
 

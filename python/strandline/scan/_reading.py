@@ -206,7 +206,7 @@ def table(scan: NativeScan, views: bool, progress: Progress = False) -> pyarrow.
 class Exported:
     """Exports a scan through the Arrow PyCapsule interface."""
 
-    __slots__ = ("_views", "scan")
+    __slots__ = {"_views": None, "scan": "The scan that is exported."}
 
     def __init__(self, scan: NativeScan, views: bool) -> None:
         """Wrap a scan. With `views`, strings and bytes use view types unless the scan sets a layout."""
