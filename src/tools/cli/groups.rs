@@ -179,7 +179,8 @@ impl Groups {
             }
             Action::Describe { group } => self.describe(admin, group, output).await,
             Action::Delete { idle: Some(idle), .. } => {
-                let groups: Vec<String> = admin.list_idle_groups(*idle).await?.into_iter().map(|group| group.id).collect();
+                let groups: Vec<String> =
+                    admin.list_idle_groups(*idle).await?.into_iter().map(|group| group.id).collect();
                 let mut deleted = 0;
                 let result = report_results(admin.delete_groups(&groups).await?, |_, ()| deleted += 1);
                 writeln!(output, "{} deleted", counted(deleted, "group", "groups"))?;

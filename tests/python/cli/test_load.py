@@ -288,7 +288,9 @@ def test_load_takes_record_timestamp_from_column(
 
 
 @pytest.mark.parametrize("form", ["jsonl", "parquet"])
-def test_load_takes_record_timestamp_from_nested_field_in_any_unit(command: Command, topic: sl.Topic, form: str) -> None:
+def test_load_takes_record_timestamp_from_nested_field_in_any_unit(
+    command: Command, topic: sl.Topic, form: str
+) -> None:
     row = {"meta": {"at": "2026-02-01T10:00:00.123Z", "seconds": 1_769_940_000.123}, "nanos": 1_769_940_000_123_456_789}
     parquet = io.BytesIO()
     pq.write_table(pa.Table.from_pylist([row]), parquet)

@@ -4,13 +4,13 @@ import asyncio
 import contextlib
 import json
 import pickle
-import select
 import socket
 import socketserver
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from multiprocessing.connection import wait
 from urllib.request import urlopen
 
 import pytest
@@ -71,7 +71,7 @@ class Tunnel(socketserver.BaseRequestHandler):
         with upstream, contextlib.suppress(ConnectionError):
             peers = {upstream: self.request, self.request: upstream}
             while True:
-                source = select.select(list(peers), [], [])[0][0]
+                source = wait(list(peers))[0]
                 if not (data := source.recv(1 << 16)):
                     return
                 peers[source].sendall(data)

@@ -219,15 +219,16 @@ def windows(site: Site) -> None:
 def stateful(site: Site) -> None:
     output = site.owner.create_topic(site.output, num_partitions=2, cleanup_policy="compact")
     inputs = {"orders": site.input, "seen": sl.state(key="item", schema=SCHEMA)}
-    query = "SELECT item, amount FROM orders ANTI JOIN seen USING (item)"
+    query = """SELECT item, amount FROM orders ANTI JOIN seen USING (item)
+               QUALIFY row_number() OVER (PARTITION BY item ORDER BY "offset") = 1"""
     queries = {site.output: query, "seen": query}
     pipeline = site.client.pipeline(site.name, queries, inputs=inputs, key={site.output: "item"})
-    assert pipeline.run(until="latest").written == 3
+    assert pipeline.run(until="latest").written == 2
     site.send_orders()
     assert pipeline.run(until="latest").written == 0
     pipeline.reset(clear=True)
     assert output.latest().count() == 0
-    assert pipeline.run(until="latest").written == 6
+    assert pipeline.run(until="latest").written == 2
     site.delete_job()
 
 

@@ -120,7 +120,12 @@ def test_a_leader_with_a_slow_disk_hands_over_every_record_once(
 def test_an_outage_that_changes_no_leader_stores_every_record_once() -> None:
     with sl.Cluster(brokers=3, isolation="process") as cluster:
         leader = cluster.broker(create_orders(cluster))
-        with producing(cluster):
+        cluster.create_topic("probes", replication_factor=3, num_partitions=3)
+        with producing(cluster), cluster.producer() as probe:
             cluster.network.partition({0}, {1}, {2})
+            until("the leader is cut off", lambda: any("has had no contact" in line for line in leader.log))
+            # The busy producers wait for their earlier writes, so only a new request meets the lapsed lease.
+            for partition in range(3):
+                probe.send("probes", "", partition=partition)
             until("the lease has lapsed", lambda: any("may have been replaced" in line for line in leader.log))
             cluster.network.heal()

@@ -1,5 +1,6 @@
 """Input columns for fields that are rare, have only been null, or change type."""
 
+import datetime as dt
 from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any
@@ -138,16 +139,18 @@ def test_dicts_in_a_result_keep_only_their_own_keys(cluster: sl.Cluster, value_f
     assert rows[-3:] == [{"n": n, "own": cell, "inner": [{"in": cell}]} for n, cell in enumerate(cells)]
 
 
-def test_time_parsing_needs_a_window_and_headers_are_opt_in(cluster: sl.Cluster) -> None:
+def test_only_named_times_are_parsed_and_headers_are_opt_in(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send("in", {"ts": "2024-03-01T00:00:00Z"}, headers=[("a", b"1")])
-    plain, windowed = (
-        pipeline(cluster, "FROM events", inputs=INFERRED, window=window).preview() for window in (None, "1s")
+    plain, named = (
+        pipeline(cluster, query, inputs=INFERRED, window=None).preview()
+        for query in ("FROM events", "SELECT ts FROM events")
     )
-    assert (plain["ts"].dtype, windowed["ts"].dtype) == (pl.String, pl.Datetime("us", "UTC"))
+    assert plain["ts"].dtype == pl.String
+    assert named["ts"].to_list() == [dt.datetime(2024, 3, 1, tzinfo=dt.UTC)]
     assert "headers" not in plain.columns
-    named = {"events": sl.rows("in", columns=["headers"])}
-    assert pipeline(cluster, "SELECT len(headers) FROM events", inputs=named, window=None).preview().item() == 1
+    inputs = {"events": sl.rows("in", columns=["headers"])}
+    assert pipeline(cluster, "SELECT len(headers) FROM events", inputs=inputs, window=None).preview().item() == 1
 
 
 @pytest.mark.parametrize("form", ["avro", "json-schema"])

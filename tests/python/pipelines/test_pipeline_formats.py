@@ -52,7 +52,7 @@ def test_stray_records_do_not_change_the_detected_format(cluster: sl.Cluster) ->
 def test_json_schema_values_are_read_as_plain_json(cluster: sl.Cluster) -> None:
     with cluster.producer() as producer:
         producer.send_table("framed", pa.table({"day": pa.array([0], pa.date32())}), value_format="json-schema")
-    assert run(cluster, "framed", "SELECT typeof(day) AS kind FROM t") == ["VARCHAR"]
+    assert run(cluster, "framed", "SELECT typeof(day) AS kind FROM t") == ["DATE"]
 
 
 def test_auto_format_reads_plain_text(cluster: sl.Cluster) -> None:

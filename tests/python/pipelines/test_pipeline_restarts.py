@@ -291,10 +291,10 @@ def test_renamed_window_start_is_sorted_and_times_round_down(cluster: sl.Cluster
     assert [moment.year for moment in found["second"]] == [1965, 1966]
 
 
-def test_field_named_timestamp_raises_when_not_used_as_event_time(cluster: sl.Cluster) -> None:
-    put(cluster, {"ts": 1, "timestamp": 1})
-    with pytest.raises(sl.PipelineError, match=r'time="value\.timestamp"'):
-        pipeline(cluster, inputs={"events": "in"}).preview()
+def test_field_named_timestamp_is_the_default_event_time(cluster: sl.Cluster) -> None:
+    put(cluster, {"ts": 1, "timestamp": 5_000})
+    query = "SELECT epoch(window_start) FROM events"
+    assert pipeline(cluster, query, inputs={"events": "in"}).preview().item() == 5
 
 
 def test_nested_values_pass_through_pandas_unchanged(cluster: sl.Cluster) -> None:

@@ -168,7 +168,7 @@ def test_a_field_that_appears_later_stops_a_stream(cluster: sl.Cluster) -> None:
     with cluster.topic("plain").stream("earliest", value_format="json") as stream:
         next(stream)
         put(cluster, "plain", {1: {"offset": 50}})
-        with pytest.raises(ValueError, match='"record:NAME" or "value.NAME"'):
+        with pytest.raises(ValueError, match=r'"record:NAME" or "value\.NAME"'):
             list(stream)
 
 
@@ -206,7 +206,7 @@ def test_jobs_of_an_earlier_release_keep_their_names_and_types(cluster: sl.Clust
     pipeline = cluster.pipeline("p", query, inputs="dated", output="out")
     copy = cluster.pipeline("copy", "FROM dated", inputs="dated", output="copy")
     view = cluster.view("v", query, key="n")
-    new_entries = b"record_names|fields_first"
+    new_entries = b"record_names|fields_first|input_types"
 
     put(cluster, "dated", {1: {"n": 1, "offset": 10, "day": "2026-03-02"}})
     for job in (pipeline, copy, view):

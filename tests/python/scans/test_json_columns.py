@@ -94,9 +94,13 @@ def test_unsampled_field_becomes_a_column_or_is_reported(
             read()
     # If columns are selected, other fields are not missing.
     assert sum(batch.num_rows for batch in topic.scan(value_format="json", columns=["id"]).to_batches()) == MANY + 1
-    with topic.stream(490, "latest", value_format="json", max_wait=0) as stream:
+    # A stream cannot take a name away from a record column that it has already returned.
+    stream = topic.stream(490, "latest", value_format="json", max_wait=0)
+    with pytest.raises(ValueError, match=r'"timestamp" .* has come from the record so far'), stream:
+        list(stream)
+    with topic.stream(490, "latest", value_format="json", columns=["record:timestamp", "value"], max_wait=0) as stream:
         rows = [row for batch in stream for row in batch.to_pylist()]
-    assert (rows[10]["at"], rows[10]["timestamp"]) == ({"x": 1, "y": 2}, "new")
+    assert (rows[10]["at"], rows[10]["value.timestamp"]) == ({"x": 1, "y": 2}, "new")
 
 
 def test_valid_records_are_returned_before_decode_error(sent: Callable[..., sl.Topic]) -> None:
@@ -143,7 +147,7 @@ def test_nonstandard_json_from_common_producers_is_read(sent: Callable[..., sl.T
         '{"id":0,"id":6,"a":"twice"}',
     )
     assert column(topic, "id", errors=errors) == [0, 1, 2, 3, None, 5, 6]
-    assert column(topic, errors=errors) == [emoji, "Well done \ufffd", "K\u00f6ln", "NaN", None, "framed", "twice"]
+    assert column(topic, errors=errors) == [emoji, "Well done \ufffd", "K\u00f6ln", None, None, "framed", "twice"]
 
 
 def test_non_utf8_field_raises_or_nulls_only_that_field(sent: Callable[..., sl.Topic]) -> None:

@@ -217,6 +217,14 @@ def test_the_command_line_reports_an_expired_time_range(
     assert "rows of the time range may be missing" in done.stderr
 
 
+@pytest.mark.parametrize("hours", ["remote"], indirect=True)
+def test_remote_latest_keeps_the_rows_that_it_has_downloaded(hours: sl.Topic, expire: Callable[[int], object]) -> None:
+    latest = hours.latest()
+    expire(7)
+    assert latest.to_pyarrow()["offset"].to_pylist() == [5, 6, 7, 8, 9]
+
+
+@pytest.mark.parametrize("hours", ["local"], indirect=True)
 def test_latest_reports_its_deleted_rows(hours: sl.Topic, expire: Callable[[int], object]) -> None:
     latest = hours.latest()
     expire(7)
@@ -257,7 +265,9 @@ def test_a_time_scan_excuses_only_the_records_that_a_reset_cleared(cluster: sl.C
     output = f"{topic.name}-out"
     inputs = {"events": sl.rows(topic.name, time="at")}
     query = "SELECT window_start, count(*) AS n FROM events GROUP BY ALL"
-    job = cluster.pipeline(topic.name + "-job", query, inputs=inputs, window="1h", output=output, timestamp="window_start")
+    job = cluster.pipeline(
+        topic.name + "-job", query, inputs=inputs, window="1h", output=output, timestamp="window_start"
+    )
     job.run(until="end")
     job.reset(clear=True)
     job.run(until="end")

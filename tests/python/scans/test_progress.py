@@ -104,7 +104,7 @@ def test_long_reads_show_a_status_line_in_terminals(
     reads: list[Callable[[], object]] = [
         numbers.to_pyarrow,
         numbers.scan().to_polars,
-        numbers.latest,
+        lambda: numbers.latest(errors="null"),
         lambda: numbers.write_parquet(tmp_path / "numbers.parquet"),
         lambda: cluster.sql("SELECT count(*) FROM progress"),
     ]

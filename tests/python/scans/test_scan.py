@@ -270,7 +270,7 @@ def flights(cluster: sl.Cluster) -> sl.Topic:
 
 
 def test_json_columns_use_inferred_or_declared_types(flights: sl.Topic) -> None:
-    # A field whose name clashes with a built-in column is renamed to `value.NAME`.
+    # A record column whose name a field has is renamed to `record:NAME`.
     names = ["partition", "offset", "timestamp", "record:key", "carrier", "delay", "tags", "key", "headers"]
     assert flights.scan(value_format="json").columns == names
     assert flights.scan(value_format="json", columns=["value"]).columns == ["carrier", "delay", "tags", "key"]
@@ -284,7 +284,8 @@ def test_json_columns_use_inferred_or_declared_types(flights: sl.Topic) -> None:
         "key": [None, None, None, 1],
     }
     schema = pa.schema([("delay", pa.decimal128(10, 2)), ("when", pa.timestamp("ms")), ("carrier", pa.string())])
-    scan = flights.scan(value_format="json", schema=schema, columns=["value"], errors="column")
+    with pytest.warns(UserWarning, match='field "when" was not found'):
+        scan = flights.scan(value_format="json", schema=schema, columns=["value"], errors="column")
     assert scan.columns == ["delay", "when", "carrier", "error"]
     assert [str(field.type) for field in scan.schema][:3] == ["decimal128(10, 2)", "timestamp[ms]", "string"]
     rows = scan.to_pyarrow().to_pylist()

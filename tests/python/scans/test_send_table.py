@@ -252,7 +252,12 @@ def batch_sizes(
         ({"max_message_bytes": 200_000}, {"acks": 1}, True, 200_000),
         ({"max_message_bytes": 200_000}, {"acks": 0}, True, 200_000),
         ({"max_message_bytes": 20_000}, {"acks": 0}, True, 20_000),
-        ({"segment_bytes": 1 << 20, "max_message_bytes": 10_000_000}, {"max_request_size": 10_000_000}, True, 1_000_000),
+        (
+            {"segment_bytes": 1 << 20, "max_message_bytes": 10_000_000},
+            {"max_request_size": 10_000_000},
+            True,
+            1_000_000,
+        ),
         ({}, {"acks": 0, "max_request_size": 400_000}, True, 400_000),
         ({}, {"acks": 0, "buffer_memory": 600_000}, True, 150_000),
         ({}, {"batch_size": 16_384}, True, 16_384),

@@ -153,20 +153,21 @@ def test_auto_format_ignores_schema_that_cannot_decode_sample(cluster: sl.Cluste
 def test_end_offsets_are_captured_before_any_topic_is_read(
     cluster: sl.Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shaped = latest.shaped
+    select = latest.select
     with cluster.producer() as producer:
 
-        def writing(*arguments: Any, **options: Any) -> sl.Scan:
+        def write(key: str) -> None:
             for name in ("left_side", "right_side"):
-                producer.send(name, {"n": 1}, key=str(len(calls))).result()
-            calls.append(arguments)
-            return shaped(*arguments, **options)
+                producer.send(name, {"n": 1}, key=key).result()
 
-        calls: list[object] = []
-        writing(cluster.topic("orders"), cluster.topic("orders").scan()._native)
-        monkeypatch.setattr(latest, "shaped", writing)
-        assert cluster.sql("SELECT count(*) FROM left_side, latest.right_side").fetchall() == [(1,)]
-    assert len(calls) > 2
+        def write_and_select(*arguments: Any, **options: Any) -> Any:
+            write("during")
+            return select(*arguments, **options)
+
+        write("before")
+        monkeypatch.setattr(latest, "select", write_and_select)
+        assert cluster.sql("SELECT count(*) FROM latest.right_side, left_side").fetchall() == [(1,)]
+    assert cluster.topic("left_side").scan().count() == 2
 
 
 def test_a_large_topic_is_streamed_with_only_the_used_columns(

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-import select
 import socket
 import threading
 from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from multiprocessing.connection import wait
 from typing import Any
 
 import pyarrow as pa
@@ -160,7 +160,7 @@ def test_tls_is_tunneled_through_the_proxy(serve: Serve) -> None:
         with socket.create_connection((host, int(port))) as far:
             request.wfile.write(b"HTTP/1.1 200 OK\r\n\r\n")
             ends = {far: request.connection, request.connection: far}
-            while data := (ready := select.select(list(ends), [], [])[0][0]).recv(65536):
+            while data := (ready := wait(list(ends))[0]).recv(65536):
                 ends[ready].sendall(data)
         return ()
 

@@ -194,7 +194,8 @@ def test_reserved_names_and_open_objects_resend_unchanged(
     topic: Subject, form: str, kind: str, schema: Any, value: bytes
 ) -> None:
     topic.send(topic.register(schema, kind), value)
-    topic.producer.send_table(topic.topic, topic.scan().to_pyarrow().drop_columns(OWN_COLUMNS), value_format=form)
+    fields = topic.scan(columns=["value"]).to_pyarrow()
+    topic.producer.send_table(topic.topic, fields, value_format=form)
     assert [message.value[5:] for message in topic.messages()] == [value, value]
 
 

@@ -300,7 +300,8 @@ def write_tiered(data_dir: str | Path, **config: Any) -> list[bytes]:
     records = [b"record %d." % number + b"x" * 300_000 for number in range(7)]
     with sl.Cluster(data_dir, clock="manual", remote_log_storage_system_enable=True, **config) as cluster:
         topic = cluster.create_topic("orders", remote_storage_enable=True, local_retention_bytes=1, segment_bytes=MIB)
-        send(cluster, "orders", *records)
+        # One batch per record puts three records into each segment.
+        send(cluster, "orders", *records, batch_size=0)
         cluster.clock.advance("1m")
         cluster.clock.advance("10m")
         assert topic.local_size < MIB // 2

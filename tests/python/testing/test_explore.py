@@ -2,11 +2,11 @@
 
 import os
 import re
-import select
 import subprocess
 import sys
 import threading
 from functools import partial
+from multiprocessing.connection import wait
 from pathlib import Path
 
 import pytest
@@ -183,11 +183,11 @@ def test_child_processes_exit_when_the_test_is_killed(tmp_path: Path) -> None:
     code = f"from strandline.explore import explore; explore({command!r}, workers=1, timeout=200)"
     with subprocess.Popen([sys.executable, "-c", code], env={**os.environ, "TMPDIR": str(tmp_path)}) as test:
         try:
-            assert select.select([reader], [], [], 120)[0]
+            assert wait([reader], 120)
             assert os.read(reader, 100) == b"started\n"
         finally:
             test.kill()
-    assert select.select([reader], [], [], 120)[0]
+    assert wait([reader], 120)
     assert os.read(reader, 100) == b""
     os.close(reader)
 

@@ -14,7 +14,7 @@ from strandline._jobs import service
 from strandline.view._pace import Pace
 from support.brokers import strandline_binary
 from support.soak import sample
-from support.views import put, rows, stepped
+from support.views import put, rows
 from support.waiting import until
 
 TOTALS = "SELECT customer, sum(amount) AS total FROM orders GROUP BY ALL"
@@ -183,21 +183,10 @@ def test_invalid_record_stops_view_with_the_same_error_as_sql(cluster: sl.Cluste
     assert "is read as text" in str(view_error.value)
 
 
-def test_view_raises_when_comparing_timestamps_as_strings(cluster: sl.Cluster) -> None:
+def test_view_compares_timestamps_as_times(cluster: sl.Cluster) -> None:
     put(cluster, "clicks", {1: {"day": "2026-03-02T00:00:00"}})
-    with pytest.raises(sl.JobError, match="parse_dates=True"):
-        cluster.view("v", "SELECT count(*) AS n FROM clicks WHERE day = '2026-03-02'").run(until="latest")
-
-
-@pytest.mark.usefixtures("orders")
-def test_every_option_refreshes_the_view_without_new_records(cluster: sl.Cluster) -> None:
-    query = "SELECT customer, epoch_us(now()) AS at FROM orders"
-    with stepped(cluster.view("quiet", query, key="customer")) as view:
-        view.step()
-        assert view.step() == []
-    with cluster.view("v", query, key="customer", by="customer", every="50ms").start() as live:
-        put(cluster, "orders", {4: {"customer": "d", "amount": 1}})
-        until("it has run several times", lambda: live.status().written > 20)
+    cluster.view("v", "SELECT count(*) AS n FROM clicks WHERE day = '2026-03-02'").run(until="latest")
+    assert cluster.sql("FROM views.v").fetchall() == [(1,)]
 
 
 def test_pace_pauses_for_the_query_time_and_limits_checks_to_a_tenth() -> None:

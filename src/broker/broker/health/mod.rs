@@ -178,7 +178,8 @@ impl HealthMonitor {
             max_age_ms: millis(max_age),
             is_disk_full: disk_space.was_full(),
             is_disk_filling: space.is_some_and(|space| topic_usage.is_filling(space)),
-            retention_advice: space.and_then(|space| topic_usage.advice(space, |topic| metadata.topic_values(topic).ok())),
+            retention_advice: space
+                .and_then(|space| topic_usage.advice(space, |topic| metadata.topic_values(topic).ok())),
             damaged_replicas: replicas.damaged().iter().map(|replica| self.describe_damage(replica)).collect(),
             lost_logs,
             record_losses: replicas.record_losses(),

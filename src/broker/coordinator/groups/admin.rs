@@ -116,7 +116,12 @@ pub(crate) fn describe(group_id: &str, group: Option<&ClassicGroup>) -> Describe
 
 /// Returns the group's ListGroups entry if it matches both filters. Matching is case-insensitive, and an empty filter
 /// matches every group.
-pub(crate) fn list(group: &dyn GroupOperations, states: &[String], types: &[String], idle_since: Option<Timestamp>) -> Option<ListedGroup> {
+pub(crate) fn list(
+    group: &dyn GroupOperations,
+    states: &[String],
+    types: &[String],
+    idle_since: Option<Timestamp>,
+) -> Option<ListedGroup> {
     let passes =
         |filter: &[String], word: &str| filter.is_empty() || filter.iter().any(|w| w.trim().eq_ignore_ascii_case(word));
     (passes(states, group.state_name()) && passes(types, group.type_name())).then(|| ListedGroup {
