@@ -13,7 +13,7 @@ from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs import registry
 from strandline._jobs.identity import state_topic_of
-from strandline._sql import hints, job_tables, names, query_columns, stale, syntax
+from strandline._sql import hints, job_tables, names, nanoseconds, query_columns, stale, syntax
 from strandline._sql.pushdown import Pushdown
 from strandline._strandline import DataDir
 from strandline.scan import Scan, _latest as latest, _reading as reading
@@ -99,13 +99,17 @@ def sql(
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
 
         def bind(scans: dict[Name, NativeScan], columns: frozenset[str] | None, *, is_narrowed: bool = False) -> Any:
-            for name, table in tables.items():
-                rows = table
-                if name in scans:
-                    rows = _for_duckdb(scans[name], columns, referenced_columns, references[name], is_narrowed)
-                connection.register(names.own_name(name), rows)
-                names.publish(connection, name, tables)
-            return connection.sql(query) if params is None else connection.sql(query, params=params)
+            rows = {
+                name: _for_duckdb(scan, columns, referenced_columns, references[name], is_narrowed)
+                for name, scan in scans.items()
+            }
+            try:
+                return _relation(connection, query, params, tables | rows)
+            except duckdb.BinderException as error:
+                if not nanoseconds.are_unsupported(error):
+                    raise
+            rows = {name: nanoseconds.as_microseconds(connection, table) for name, table in rows.items()}
+            return _relation(connection, query, params, tables | rows)
 
         pushdown = Pushdown(duckdb, connection, read, params, limit)
         narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
@@ -136,6 +140,13 @@ def sql(
             if not read.is_exact:
                 names.check_missing_table(duckdb, connection, client, query, read.tables, known_topics)
             raise
+
+
+def _relation(connection: Any, query: str, params: Any, tables: dict[Name, Any]) -> Any:
+    for name, table in tables.items():
+        connection.register(names.own_name(name), table)
+        names.publish(connection, name, tables)
+    return connection.sql(query) if params is None else connection.sql(query, params=params)
 
 
 def check_params(params: object) -> None:

@@ -85,7 +85,8 @@ def moved_branches(kind: pa.DataType, prefix: str = "") -> Iterator[str]:
 def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = None, grows: bool = True) -> pa.DataType:
     """Return a type that can represent the values of both `known` and `found`.
 
-    Leaf fields with a non-null type in `fixed` keep their `known` type. If `grows` is false, structs gain no fields.
+    Leaf fields with a non-null type in `fixed` keep their `known` type, except that times gain precision. If `grows` is
+    false, structs gain no fields.
     """
     if pa.types.is_null(known) or pa.types.is_null(found) or known == found:
         return found if pa.types.is_null(known) else known
@@ -107,6 +108,8 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
         fixed_item = fixed.value_type if fixed is not None and pa.types.is_list(fixed) else None
         return pa.list_(joined(known.value_type, found.value_type, fixed_item, grows))
 
+    if _is_more_precise_time(found, known):
+        return found
     if fixed is not None and not pa.types.is_null(fixed):
         return known
 
@@ -117,6 +120,12 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
         schemas = [pa.schema({"": kind}) for kind in (known, found)]
         return pa.unify_schemas(schemas, promote_options="permissive").field(0).type
     return pa.string()
+
+
+def _is_more_precise_time(kind: pa.DataType, other: pa.DataType) -> bool:
+    if not pa.types.is_timestamp(kind):
+        return False
+    return other == pa.date32() or (kind.unit == "ns" and other == pa.timestamp("us", kind.tz))
 
 
 class GrownStruct(NamedTuple):

@@ -22,7 +22,7 @@ from strandline._base.times import millis_of
 from strandline._schemas import is_by_topic
 from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
-from strandline._sql import hints
+from strandline._sql import hints, nanoseconds
 from strandline._strandline import _first_misfit
 from strandline.pipeline import _copying as copying, _untyped as untyped
 from strandline.pipeline._duck import durations, for_sql, relation_to_table
@@ -471,8 +471,7 @@ class Query:
         duckdb = needs("duckdb", "a SQL pipeline")
         if self._connection is None:
             self._connection = duckdb.connect()
-            zone = self.spec.grid.zone if self.spec.grid is not None else None
-            self._connection.execute(f"SET TimeZone = '{zone or 'UTC'}'")
+            self._connection.execute(f"SET TimeZone = '{self.spec.sql_zone}'")
 
         statement_types = self.spec.sql.kinds if self.spec.sql is not None else frozenset()
         forbids_attached_writes = "ATTACH" in statement_types and "TRANSACTION" not in statement_types
@@ -533,10 +532,11 @@ class Query:
     def _bind(self, query: str, inputs: dict[str, pa.Table], hidden: list[str]) -> Any:
         """Return the relation of a statement, whose inputs have only these hidden columns."""
         used_columns = self.spec.sql.columns if self.spec.sql else None
-        for name, table in inputs.items():
-            self._connection.register(name, for_sql(name, copying.without_hidden(table, hidden), used_columns))
+        tables = {
+            name: for_sql(name, copying.without_hidden(table, hidden), used_columns) for name, table in inputs.items()
+        }
         try:
-            result = self._connection.sql(query)
+            result = self._relation(query, tables)
         except sys.modules["duckdb"].BinderException as error:
             for name in inputs.keys() & {*self.spec.rows, *self.spec.tables}:
                 named = self.spec.date_fields(name) - {*copying.record_columns(inputs[name]), "window_start"}
@@ -547,6 +547,20 @@ class Query:
         if result is None:
             raise PipelineError(f"the SQL of pipeline {self.spec.name!r} returns no rows: it must end with a SELECT")
         return result
+
+    def _relation(self, query: str, tables: dict[str, pa.Table]) -> Any:
+        connection = self._connection
+        for name, table in tables.items():
+            connection.register(name, table)
+        try:
+            return connection.sql(query)
+        except sys.modules["duckdb"].BinderException as error:
+            if not nanoseconds.are_unsupported(error):
+                raise
+
+        for name, table in tables.items():
+            connection.register(name, nanoseconds.as_microseconds(connection, table))
+        return connection.sql(query)
 
     def _sort_result(self, topic: str, table: pa.Table, call: Call, grid: Grid) -> pa.Table:
         """Sort a result by time, so that the row order does not depend on the number of windows per call."""

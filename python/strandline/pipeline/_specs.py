@@ -364,6 +364,14 @@ class Spec:
         return digest([text.split() for text in texts])
 
     @property
+    def sql_zone(self) -> str:
+        """The zone in which SQL evaluates hours and dates: that of the windows, or else the inputs' common zone."""
+        if self.grid is not None and self.grid.zone is not None:
+            return self.grid.zone
+        zones = {rows.zone for rows in self.rows.values() if rows.zone is not None}
+        return zones.pop() if len(zones) == 1 else "UTC"
+
+    @property
     def statements(self) -> tuple[str, ...]:
         """The SQL of each result, or nothing if the query is a function."""
         if isinstance(self.query, dict):

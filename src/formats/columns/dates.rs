@@ -4,6 +4,7 @@
 //! |---|---|
 //! | only dates, such as `2026-03-02` | date32 |
 //! | times without a zone, such as `2026-03-02T12:00` or `2026-03-02 12:00:00.5`, and dates | timestamp without a zone |
+//! | only times of day, such as `12:00:00` | time64 |
 //! | at least one time with `Z` or an offset | timestamp in UTC; a time without a zone is in UTC |
 //!
 //! Timestamps use microsecond precision, or nanosecond precision if any string requires it.
@@ -11,10 +12,13 @@
 use arrow_schema::{DataType, TimeUnit};
 use strandline_common::datetime;
 
+use crate::moment;
+
 /// A summary of the date and time formats seen in one field's strings.
 #[derive(Debug, Default)]
 pub(crate) struct Dates {
     has_date: bool,
+    has_time_of_day: bool,
     has_other_text: bool,
     has_time: bool,
     has_zone: bool,
@@ -50,6 +54,11 @@ impl Dates {
     /// neither, or if no time unit can represent all strings so far.
     fn add(&mut self, string: &[u8]) -> Option<()> {
         let text = strandline_json::raw::string(string)?;
+        if is_time_of_day(&text) {
+            self.has_time_of_day = true;
+            return Some(());
+        }
+
         // Without dashes, a string of digits is more likely to be an ID.
         let has_dashes = text.as_bytes().get(4) == Some(&b'-');
         let instant =
@@ -65,11 +74,21 @@ impl Dates {
 
     /// Returns the temporal type that can represent every string seen, or `None` if the field must remain a string.
     pub(crate) fn data_type(&self) -> Option<DataType> {
-        if self.has_other_text || !self.has_date {
+        if self.has_other_text || self.has_date == self.has_time_of_day {
             return None;
         }
+        if self.has_time_of_day {
+            return Some(DataType::Time64(TimeUnit::Microsecond));
+        }
+
         let unit = if self.exceeds_micros { TimeUnit::Nanosecond } else { TimeUnit::Microsecond };
         let zone = self.has_zone.then(|| "UTC".into());
         Some(if self.has_time { DataType::Timestamp(unit, zone) } else { DataType::Date32 })
     }
+}
+
+/// Returns whether a string is a time such as `12:00:00.5`. One without seconds could also be a score or a duration.
+fn is_time_of_day(text: &str) -> bool {
+    let is_iso = matches!(text.as_bytes(), [_, _, b':', _, _, b':', b'0'..=b'5', .., b'0'..=b'9']);
+    is_iso && moment::time_of_day(text, TimeUnit::Microsecond).is_some()
 }

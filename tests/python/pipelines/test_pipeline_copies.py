@@ -120,3 +120,20 @@ def test_show_tables_omits_the_state_of_jobs(cluster: sl.Cluster) -> None:
         ("orders",),
         ("out",),
     ]
+
+
+def test_a_parsed_time_gains_precision(cluster: sl.Cluster) -> None:
+    times = ["2013-03-08", "2013-03-08T21:00:00Z", "2013-03-08T22:00:00.123456789Z"]
+    for time in times:
+        with cluster.producer() as producer:
+            producer.send("logs", {"ts": time})
+        rows = run(cluster, "FROM logs WHERE ts > '2013-01-01' AND epoch_ms(ts) > 0", "logs")
+    assert [value["ts"] for _, value in rows] == times
+
+
+def test_sql_uses_the_zone_of_its_input(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("local", {"t": "2013-03-08T21:00:00"})
+    inputs = {"e": sl.rows("local", zone="America/New_York")}
+    rows = run(cluster, "SELECT hour(t) AS hour, t::DATE AS day FROM e", inputs)
+    assert rows == [(None, {"hour": 21, "day": "2013-03-08"})]

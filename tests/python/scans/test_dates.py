@@ -192,3 +192,16 @@ def test_a_declared_zone_applies_to_times_without_an_offset(
     put(*({"at": at} for at in ["2026-01-01T12:00", "2026-07-01 12:00:00.5", "2026-10-25T02:30", "2026-07-01T12:00Z"]))
     times = topic.to_pyarrow(value_format="json", schema={"at": pa.timestamp("us", zone)})["at"]
     assert [time.hour for time in times.cast(IN_UTC).to_pylist()] == hours
+
+
+def test_times_of_day_and_nanoseconds_work_as_in_read_json(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    row = {"clock": "12:00:00", "score": "12:00", "a": "2013-03-08T21:00:00.123456789Z", "b": "2013-03-08T22:00:00Z"}
+    with cluster.producer() as producer:
+        producer.send(topic.name, row)
+
+    def select(expression: str) -> Any:
+        return cluster.sql(f'SELECT {expression} FROM "{topic.name}"').fetchall()[0]
+
+    assert select("clock > '9:00', hour(clock), typeof(score)") == (True, 12, "VARCHAR")
+    assert select("round(epoch(b - a)), epoch_ms(a) % 1000") == (3600, 123)
+    assert select("epoch_ns(a) % 1000") == (789,)
