@@ -64,6 +64,8 @@ impl BrokerFixture {
     }
 
     fn stop(&mut self) {
+        // A stopping broker waits until its producers have had this long to read their last response.
+        self.advance(500);
         let broker = self.broker.take().unwrap();
         self.runtime.block_on(broker.stop()).unwrap();
     }
