@@ -4641,7 +4641,7 @@ class AsyncConsumer(_Consumers):
     Create one with `Cluster.async_consumer` or `Client.async_consumer`, or connect directly with a
     broker address. Iterate with `async for`, and await the methods that block in `Consumer`. Tasks can
     share a consumer: one can commit or seek while another waits for messages. Without a group,
-    partitions and their end offsets are looked up on entering `async with` or on the first awaited call.
+    partitions and their end offsets are looked up in the background, and `async with` waits for them.
 
     Cancelling a poll never loses messages, because the next poll returns them. A cancelled commit may
     or may not take effect. `close()` runs to completion even if cancelled, and can be awaited again.
@@ -7658,6 +7658,8 @@ class NativeStream:
     """A followed topic; the native part of `strandline.Stream`."""
     def watch(self, batches: Iterator[Any]) -> Iterator[Any]:
         """Return the iterator for one loop over `batches`."""
+    def is_interrupted(self) -> bool:
+        """Return whether an exception has left a loop over the last batch."""
     @property
     def topic(self) -> str:
         """The topic's name."""

@@ -209,7 +209,7 @@ class Stream:
 
     def __next__(self) -> pyarrow.RecordBatch:
         """Wait for the next batch."""
-        return next(merge(self))[1]
+        return next(_in_turn([self]))[1]
 
     def _end_merge(self) -> None:
         """Take back the rows that a merge has read from this stream but not yielded."""
@@ -319,7 +319,7 @@ def merge(
         if unit is not None or lateness is not None or pace is not None:
             message = 'unit, lateness and pace require time: name the event time column, such as time="timestamp"'
             raise ValueError(message)
-        return _in_turn(distinct_streams)
+        return _watched(distinct_streams, _in_turn([*distinct_streams]))
 
     needs("pyarrow", "merge")
     from strandline._merging.reader import MergeOptions, OrderedMerge
@@ -336,7 +336,15 @@ def merge(
         pace=pace,
     )
     ordered = OrderedMerge([stream._handle for stream in distinct_streams], read, options)
-    return _in_time_order(distinct_streams, ordered)
+    return _watched(distinct_streams, _in_time_order(distinct_streams, ordered))
+
+
+def _watched[T](streams: list[Stream], batches: Iterator[T]) -> Iterator[T]:
+    """Let the streams of a group detect an exception that leaves the loop, so that they repeat the failed batch."""
+    for stream in streams:
+        if stream.group_id is not None:
+            batches = stream._handle.watch(batches)
+    return batches
 
 
 def _in_time_order(streams: list[Stream], ordered: OrderedMerge) -> Iterator[tuple[Stream, pyarrow.RecordBatch]]:

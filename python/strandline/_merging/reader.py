@@ -303,7 +303,9 @@ class OrderedMerge:
         except KafkaError as error:
             LOG.warning("merge could not commit its last offsets, so the next run repeats rows: %s", error)
         finally:
-            batch.release.yielded_count += batch.row_count
+            # After an exception, the streams return to the failed batch.
+            if not any(stream.is_interrupted() for stream in self._streams):
+                batch.release.yielded_count += batch.row_count
 
     def check_not_stopped(self) -> None:
         """Raise if the caller or a rebalance callback has taken back a stream."""

@@ -17,7 +17,7 @@ use pyo3::prelude::*;
 use pyo3::types::{PyList, PyTuple};
 use strandline_python_names as names;
 
-use crate::loops::LoopWatch;
+use crate::loops::{LoopPosition, LoopWatch};
 
 /// Extra time beyond the close timeout, so that a client can report what it failed to complete.
 const GRACE: Duration = Duration::from_millis(500);
@@ -115,6 +115,11 @@ impl MessageRecipient {
         let _former = self.loops.lock().replace(loops.unbind());
         self.has_polled.store(true, Ordering::Relaxed);
         Ok(polled.unbind())
+    }
+
+    /// Returns how far the application has iterated, if its last messages came from a poll.
+    pub fn position_in_poll(&self) -> Option<LoopPosition> {
+        self.has_polled.load(Ordering::Relaxed).then(|| self.watch.position())
     }
 
     /// Records the current asyncio task as the recipient.

@@ -5,7 +5,7 @@
 //! wrapper iterator, which checks for a pending exception when it is dropped.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use pyo3::exceptions::PyGeneratorExit;
 use pyo3::prelude::*;
@@ -32,6 +32,23 @@ struct LoopFlags {
     has_raised: AtomicBool,
     /// Whether an exception has certainly left a loop, and no later loop has reached the end of the same messages.
     is_interrupted: AtomicBool,
+    /// The number of blocking loops that have begun, and of the items that they have yielded.
+    loop_count: AtomicU64,
+    item_count: AtomicU64,
+}
+
+/// How far the application had iterated at some moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct LoopPosition {
+    loop_count: u64,
+    item_count: u64,
+}
+
+impl LoopPosition {
+    /// Returns whether the loop that was running at the `earlier` position has yielded another item.
+    pub fn continues(self, earlier: LoopPosition) -> bool {
+        self.loop_count == earlier.loop_count && self.item_count > earlier.item_count
+    }
 }
 
 impl LoopWatch {
@@ -51,6 +68,12 @@ impl LoopWatch {
         self.0.is_interrupted.load(Ordering::Relaxed)
     }
 
+    /// Returns how far the application has iterated.
+    pub fn position(&self) -> LoopPosition {
+        let loop_count = self.0.loop_count.load(Ordering::Relaxed);
+        LoopPosition { loop_count, item_count: self.0.item_count.load(Ordering::Relaxed) }
+    }
+
     /// Returns the iterator for one `async for` over `inner`.
     pub fn watch_async(&self, inner: Py<PyAny>) -> AsyncLoop {
         AsyncLoop { inner, watch: Watching(self.clone()) }
@@ -61,6 +84,7 @@ impl LoopWatch {
 impl LoopWatch {
     /// Return the iterator for one `for` over `inner`.
     pub fn watch(&self, inner: Py<PyIterator>) -> Loop {
+        self.0.loop_count.fetch_add(1, Ordering::Relaxed);
         Loop { inner, watch: Watching(self.clone()) }
     }
 }
@@ -92,8 +116,12 @@ impl Loop {
 
     fn __next__<'py>(&self, py: Python<'py>) -> PyResult<Option<Bound<'py, PyAny>>> {
         let next = self.inner.bind(py).clone().next().transpose()?;
+        let flags = &self.watch.0.0;
         if next.is_none() {
-            self.watch.0.0.is_interrupted.store(false, Ordering::Relaxed);
+            flags.is_interrupted.store(false, Ordering::Relaxed);
+        } else {
+            // Only a change matters, so a lost update is harmless, and this path avoids a locked instruction.
+            flags.item_count.store(flags.item_count.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         }
         Ok(next)
     }

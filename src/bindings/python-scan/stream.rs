@@ -501,6 +501,11 @@ impl NativeStream {
         Ok(self.inner.get()?.recipient.watch.watch(batches))
     }
 
+    /// Return whether an exception has left a loop over the last batch.
+    fn is_interrupted(&self) -> PyResult<bool> {
+        Ok(self.inner.get()?.recipient.watch.is_interrupted())
+    }
+
     /// Return the index of the first stream that has rows or a rebalance, and its rows. Waits without limit or up to
     /// `timeout` seconds; then there are no rows.
     #[staticmethod]

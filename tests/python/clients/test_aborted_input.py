@@ -113,6 +113,29 @@ def test_an_asyncio_consumer_is_rewound(cluster: sl.Cluster, topic: sl.Topic) ->
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("retries", [False, True])
+def test_a_loop_over_one_poll_never_skips_an_aborted_message(
+    cluster: sl.Cluster, topic: sl.Topic, producer: sl.Producer, orders: sl.Consumer, retries: bool
+) -> None:
+    failures = [ORDERS[2]]
+    rewinds = 0
+    cluster.create_topic(f"{topic.name}-copy")
+    while ORDERS[-1] not in copied(cluster, topic):
+        for message in orders.poll():
+            if message.value in failures:
+                failures.clear()
+                abort(producer)
+                if not retries:
+                    continue
+            try:
+                copy(producer, orders, message)
+            except TransactionAbortableError:
+                rewinds += 1
+
+    assert copied(cluster, topic) == ORDERS
+    assert (rewinds == 0) == retries
+
+
 def test_a_stream_is_rewound(topic: sl.Topic, producer: sl.Producer) -> None:
     with topic.stream(group_id=topic.name, start="earliest", commit=False, batch_rows=2, columns=["offset"]) as stream:
         next(stream)

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 import pytest
 
 import strandline as sl
+from support.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -40,5 +41,16 @@ def test_a_record_that_is_sent_inside_async_with_arrives(cluster: sl.Cluster, to
             async with cluster.async_consumer(topic.name) as consumer:
                 await producer.send(topic.name, "after")
                 assert [message.value for message in await consumer.poll(timeout=30)] == [b"after"]
+
+    asyncio.run(main())
+
+
+def test_an_async_consumer_looks_up_its_position_before_the_first_await(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def main() -> None:
+        broker = cluster.brokers[0]
+        broker.record_requests()
+        consumer = cluster.async_consumer(topic.name)
+        until("the lookup has started", lambda: any(request.api == "ListOffsets" for request in broker.requests()))
+        await consumer.close()
 
     asyncio.run(main())

@@ -175,6 +175,21 @@ def test_an_abort_never_skips_merged_rows(own: sl.Cluster, retries: bool) -> Non
     assert own.topic("copy").to_polars(value_format="json")["ts"].to_list() == [1, 2, 3, 4, 5]
 
 
+@pytest.mark.parametrize("time", [None, "ts"])
+def test_a_merge_repeats_the_batch_whose_loop_raised(own: sl.Cluster, time: str | None) -> None:
+    send(own, "a", range(6))
+    failures = [2]
+    seen = []
+    with bounded(own, "a", group_id="g", batch_rows=2) as stream:
+        for _ in range(2):
+            with suppress(LookupError):
+                for _, batch in sl.merge(stream, time=time):
+                    if failures and failures[0] in batch["ts"].to_pylist():
+                        raise LookupError(failures.pop())
+                    seen += batch["ts"].to_pylist()
+    assert seen == [*range(6)]
+
+
 def test_abandoned_merge_returns_its_buffered_rows_to_the_streams(own: sl.Cluster) -> None:
     send(own, "a", [1, 3, 5])
     send(own, "b", [2, 4])

@@ -14,6 +14,7 @@ use strandline_client::consumer::{FetchedBatch, RebalanceEvent, UncommittedRecor
 use strandline_client::metrics::ConsumedRecords;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::offsets::CommittedOffset;
+use strandline_python_runtime::loops::LoopPosition;
 use strandline_registry::client::RegistryClient;
 
 use crate::message::{Message, MessageOrigin};
@@ -72,6 +73,9 @@ pub(crate) struct Buffer {
     uncommitted: UncommittedRecords,
     /// The latest returned messages. They are added to `uncommitted` once per batch, instead of once per message.
     last_returned: Option<InProgressRange>,
+    /// The position in the loop over a poll's messages at which a transaction aborted, by transactional ID. A commit or
+    /// a seek shows that the application has dealt with those messages.
+    pub(crate) aborted_loops: HashMap<String, LoopPosition>,
 }
 
 impl Buffer {
@@ -250,6 +254,7 @@ impl Buffer {
         self.loop_starts.retain(|name, _| !partitions.contains(name));
         self.seeked_partitions.extend(partitions.iter().cloned());
         self.uncommitted().note_seek(partitions);
+        self.aborted_loops.clear();
     }
 
     /// Drops the buffered and in-progress messages of a partition that delivers them again.

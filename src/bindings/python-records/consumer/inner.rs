@@ -195,6 +195,17 @@ impl Inner {
         Ok(reader)
     }
 
+    /// Starts to resolve the topics before the first awaited call, so that "latest" is close to the time of opening. That
+    /// call takes over if the lookup is unfinished or has failed, and reports the error.
+    pub(crate) async fn resolve_early(self: Arc<Self>) {
+        let Ok(mut reader) = self.reader.try_lock() else { return };
+        tokio::select! {
+            _ = self.resolve_topics(&mut reader) => {}
+            () = self.reader_wanted.notified() => {}
+            () = self.close_started.notified() => {}
+        }
+    }
+
     /// Assigns all partitions of the topics that were subscribed to without a group. This is cancellation safe:
     /// dropping the future changes nothing. A missing topic is read once it is created, but is an error with
     /// `stop_at_end`.

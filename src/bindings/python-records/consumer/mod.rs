@@ -41,6 +41,7 @@ use strandline_python_runtime::types::{PartitionArgument, PartitionsArgument};
 use strandline_python_runtime::{arg, convert, errors, kinds, types};
 use strandline_python_source::ClusterSource;
 use strandline_python_source::settings::Config;
+use strandline_python_source::transactions::TransactionInput;
 
 use crate::consumer::reading::poll_coroutine;
 use crate::consumer::shared::CLOSE;
@@ -110,7 +111,7 @@ pub struct Consumer(Shared);
 /// Create one with `Cluster.async_consumer` or `Client.async_consumer`, or connect directly with a
 /// broker address. Iterate with `async for`, and await the methods that block in `Consumer`. Tasks can
 /// share a consumer: one can commit or seek while another waits for messages. Without a group,
-/// partitions and their end offsets are looked up on entering `async with` or on the first awaited call.
+/// partitions and their end offsets are looked up in the background, and `async with` waits for them.
 ///
 /// Cancelling a poll never loses messages, because the next poll returns them. A cancelled commit may
 /// or may not take effect. `close()` runs to completion even if cancelled, and can be awaited again.
@@ -236,7 +237,7 @@ faces! {
                 inner.buffer.lock().note_commit(&offsets);
 
                 committing.await?;
-                inner.buffer.lock().uncommitted().note_commit(&offsets);
+                TransactionInput::note_commit(&*inner, &offsets);
                 Ok(())
             };
             Ok(Call::new(committing, nothing))
@@ -609,7 +610,7 @@ faces! {
         fn __aenter__(slf: &Bound<'_, Self>) -> PyResult<Coroutine> {
             let inner = slf.get().0.inner()?.clone();
             let consumer = slf.as_any().clone().unbind();
-            let resolving = async move { inner.lock_resolved().await.map(drop) };
+            let resolving = async move { inner.lock_resolved().await?.resolve_latest().await };
             Ok(Call::new(resolving, move |_, ()| Ok(consumer)).later("AsyncConsumer.__aenter__", slf))
         }
 

@@ -63,13 +63,14 @@ impl Shared {
             }
             (Some(topics), None) => {
                 // Without a group, the consumer assigns itself all partitions, which requires a metadata request. An
-                // async consumer must not block here, so it does that later.
+                // async consumer must not block here, so it does that in the background.
                 *inner.unresolved_topics.lock() = topics;
+                drop(reader);
                 if inner.is_multi_task {
+                    runtime::handle()?.spawn(inner.clone().resolve_early());
                     return Ok(());
                 }
 
-                drop(reader);
                 let resolving = inner.clone();
                 let resolving = async move { resolving.lock_resolved().await.map(drop) };
                 let resolved = runtime::handlers::wait_on_runtime(py, Box::pin(resolving))?;

@@ -15,11 +15,21 @@ use super::{AsyncConsumer, Consumer};
 
 impl TransactionInput for Inner {
     fn note_abort(&self, transactional_id: &str) {
-        self.buffer.lock().uncommitted().note_abort(transactional_id);
+        let mut buffer = self.buffer.lock();
+        buffer.uncommitted().note_abort(transactional_id);
+
+        let Some(position) = self.recipient.position_in_poll() else { return };
+        let aborted_at = buffer.aborted_loops.entry(transactional_id.to_owned()).or_insert(position);
+        // Keep the first of a loop's aborts, because a retry of a later message does not include its message.
+        if !position.continues(*aborted_at) {
+            *aborted_at = position;
+        }
     }
 
     fn note_commit(&self, offsets: &HashMap<TopicPartition, CommittedOffset>) {
-        self.buffer.lock().uncommitted().note_commit(offsets);
+        let mut buffer = self.buffer.lock();
+        buffer.uncommitted().note_commit(offsets);
+        buffer.aborted_loops.clear();
     }
 }
 
@@ -41,7 +51,15 @@ impl Inner {
         let mut buffer = self.buffer.lock();
         // The next owner of a revoked partition resumes at its committed offset.
         buffer.uncommitted().retain_partitions(&reader.assignment());
-        let Some(offsets) = buffer.uncommitted().take_rewind(transactional_id, explicit_offsets) else { return Ok(()) };
+        // Moving on to the next message of a poll drops the aborted message, as another poll does.
+        let positions = self.recipient.position_in_poll().zip(buffer.aborted_loops.remove(transactional_id));
+        let offsets = if positions.is_some_and(|(position, aborted_at)| position.continues(aborted_at)) {
+            buffer.uncommitted().rewind()
+        } else if let Some(offsets) = buffer.uncommitted().take_rewind(transactional_id, explicit_offsets) {
+            offsets
+        } else {
+            return Ok(());
+        };
 
         for (name, offset) in offsets {
             reader.rewind(&name, offset);

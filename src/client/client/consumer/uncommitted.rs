@@ -132,9 +132,13 @@ impl UncommittedRecords {
         if !self.is_rewound && !self.aborts.iter().any(is_skipped) {
             return None;
         }
+        Some(self.rewind())
+    }
 
+    /// Like [`UncommittedRecords::take_rewind`], for a caller that knows that the offsets would skip records.
+    pub fn rewind(&mut self) -> HashMap<TopicPartition, Offset> {
         self.is_rewound = true;
-        Some(self.take_starts())
+        self.take_starts()
     }
 
     /// Forgets all records, and returns the offset of the first one in each partition.
