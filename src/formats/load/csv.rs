@@ -5,14 +5,16 @@
 //! null. Non-data rows are skipped with a notice: a title above the header, units below it, rows of empty cells,
 //! trailing totals, and a Markdown code fence.
 
+mod separator;
+
 use std::borrow::Cow;
-use std::cmp::Reverse;
 use std::collections::{BTreeSet, VecDeque};
 use std::io::{Chain, Cursor, Read};
 
 use arrow_schema::ArrowError;
 use strandline_json::{raw, write};
 
+use self::separator::{find_separator, is_spaced, score_separator};
 use super::InputError;
 use super::cells::{MissingValues, Odd, Seen, Type, boolean, is_missing, trimmed};
 use super::fence::Fence;
@@ -22,8 +24,6 @@ use super::odd_rows::{OddRows, Outlier, Outliers};
 use super::padding::Unpadded;
 use super::{RecordBatches, batches};
 
-/// The candidate separators, tried if the user does not specify one.
-const SEPARATORS: [u8; 4] = *b",;\t|";
 /// The number of leading bytes used to detect a file's separator and header.
 const SAMPLE_BYTES: u64 = 64 << 10;
 
@@ -220,79 +220,6 @@ impl<R: Read> Rows<R> {
     fn cells(&self) -> impl Iterator<Item = &str> + Clone {
         self.record.iter().map(trimmed)
     }
-}
-
-/// Ranks a candidate separator. The fields are compared in order, and the greater score wins.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct SplitScore {
-    /// The number of lines in rows of 2 to [`Split::width`] cells.
-    matching_lines: usize,
-    later_unsplit_rows: Reverse<usize>,
-    rows_before_first_split: Reverse<usize>,
-}
-
-/// The result of parsing the sample with one candidate separator.
-#[derive(Debug, PartialEq, Eq)]
-struct Split {
-    separator: u8,
-    /// The number of cells in the first row that has several, which is usually the header.
-    width: usize,
-    score: SplitScore,
-}
-
-/// Detects the separator from a sample of the start of the file.
-fn find_separator(beginning: &[u8]) -> Result<u8, String> {
-    let mut splits: Vec<Split> =
-        SEPARATORS.iter().filter_map(|separator| score_separator(beginning, *separator)).collect();
-    splits.sort_by_key(|split| Reverse(split.score));
-    match &splits[..] {
-        [] => Ok(b','),
-        [one, other, ..] if one.score == other.score => Err(format!(
-            "its separator may be {:?} or {:?}: choose one with --separator",
-            char::from(one.separator),
-            char::from(other.separator)
-        )),
-        [one, ..] => Ok(one.separator),
-    }
-}
-
-/// Scores how well `separator` splits a sample of the file. Returns `None` if no row has several cells.
-fn score_separator(beginning: &[u8], separator: u8) -> Option<Split> {
-    // The last line may be incomplete.
-    let is_truncated = beginning.len() as u64 == SAMPLE_BYTES;
-    let end = if is_truncated { beginning.iter().rposition(|byte| b"\r\n".contains(byte))? } else { beginning.len() };
-    let text = Unpadded::new(&beginning[..end], separator);
-    let reader = csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(text);
-
-    // With the wrong separator, a multi-line cell is parsed as several rows, so compare line counts instead of row
-    // counts.
-    let count_lines = |row: &csv::ByteRecord| {
-        row.as_slice().split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()).count().max(1)
-    };
-    let rows: Vec<_> =
-        reader.into_byte_records().map_while(Result::ok).map(|record| (record.len(), count_lines(&record))).collect();
-
-    let first = rows.iter().position(|(cells, _)| *cells > 1)?;
-    let (width, _) = rows[first];
-    // The first row counts as one line, because with the wrong separator a closing quote can open a cell that swallows
-    // all later lines.
-    let later = rows[first + 1..].iter().filter(|(cells, _)| (2..=width).contains(cells));
-    let matching_lines = 1 + later.map(|(_, lines)| lines).sum::<usize>();
-    let unsplit_rows = rows[first..].iter().filter(|(cells, _)| *cells == 1).count();
-    let score = SplitScore {
-        matching_lines,
-        later_unsplit_rows: Reverse(unsplit_rows),
-        rows_before_first_split: Reverse(first),
-    };
-    Some(Split { separator, width, score })
-}
-
-/// Returns whether every separator in the first row is followed by a space, in which case the space is part of the
-/// separator.
-fn is_spaced(beginning: &[u8], separator: u8) -> bool {
-    let end = beginning.iter().position(|byte| *byte == b'\n').unwrap_or(beginning.len());
-    let mut cells = beginning[..end].split(|byte| *byte == separator).skip(1).peekable();
-    cells.peek().is_some() && cells.all(|cell| cell.first() == Some(&b' '))
 }
 
 impl Csv {

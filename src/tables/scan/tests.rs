@@ -343,7 +343,7 @@ fn widened_scan_fits_records_missed_by_the_sample() {
     assert_eq!(reader.notices().left_out, BTreeMap::from([("inner.x".to_owned(), 1), ("offset".to_owned(), 1)]));
     assert!(matches!(sampled.reader_of_all().next_batch(), Err(ScanError::Outgrown)));
     let whole = sampled.widened().unwrap();
-    assert_eq!(types(&whole), "n: Float64, late: Int64, inner: Struct(\"x\": Int64), value.offset: Utf8");
+    assert_eq!(types(&whole), "n: Float64, late: Int64, inner: Struct(\"x\": Int64), offset: Utf8");
     assert_eq!(batches(&whole).iter().map(RecordBatch::num_rows).sum::<usize>(), 601);
     // If columns were chosen, only their types are widened, and rows after a limit are ignored.
     let chosen =

@@ -15,7 +15,7 @@ const UNSAMPLED: [std::ops::Range<usize>; 2] = [400..1000, 1400..2000];
 /// Records that the sampled types can be widened for, without reading any other record again.
 const ADDITIONS: [&str; 8] = [
     r#"{"n":1,"coupon":"spring"}"#,
-    r#"{"coupon":7,"offset":"A7"}"#,
+    r#"{"coupon":7,"code":"A7"}"#,
     r#"{"n":1.5}"#,
     r#"{"late":[1,2]}"#,
     r#"{"inner":{"a":1.5,"b":{"c":true}}}"#,
@@ -24,7 +24,8 @@ const ADDITIONS: [&str; 8] = [
     "null",
 ];
 /// Records that conflict with the sampled types, or that fit them although inference would choose others.
-const CONFLICTS: [&str; 8] = [
+const CONFLICTS: [&str; 9] = [
+    r#"{"offset":"A7"}"#,
     r#"{"n":"none"}"#,
     r#"{"n":9007199254740993}"#,
     r#"{"n":2.0}"#,
