@@ -125,7 +125,7 @@ def joined(known: pa.DataType, found: pa.DataType, fixed: pa.DataType | None = N
 def _is_more_precise_time(kind: pa.DataType, other: pa.DataType) -> bool:
     if not pa.types.is_timestamp(kind):
         return False
-    return other == pa.date32() or (kind.unit == "ns" and other == pa.timestamp("us", kind.tz))
+    return bool(other == pa.date32() or (kind.unit == "ns" and other == pa.timestamp("us", kind.tz)))
 
 
 class GrownStruct(NamedTuple):
