@@ -16,11 +16,12 @@
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::fs::{OpenMode, SharedFs};
+use super::fs::{OpenMode, SharedFs, VolumeSpace};
+use super::speculative_blocks::{PreallocationEstimate, preallocated_bytes};
 
 /// The name of the placeholder file that holds part of the reserve.
 pub const RESERVE_FILE: &str = ".disk-reserve";
@@ -77,6 +78,9 @@ pub struct DiskSpace {
     is_restoring: AtomicBool,
     /// How many bytes of records may be written before the next measurement.
     bytes_until_measurement: AtomicI64,
+    /// The bytes of records that were written since the last measurement.
+    unmeasured_bytes: AtomicU64,
+    preallocation: Mutex<PreallocationEstimate>,
 }
 
 /// Returns whether an error means that the volume is full or the user's quota is exceeded.
@@ -110,6 +114,8 @@ impl DiskSpace {
             was_exhausted: AtomicBool::new(false),
             is_restoring: AtomicBool::new(false),
             bytes_until_measurement: AtomicI64::new(0),
+            unmeasured_bytes: AtomicU64::new(0),
+            preallocation: Mutex::default(),
         }
     }
 
@@ -169,11 +175,9 @@ impl DiskSpace {
         let file_len = self.reserve_file_len();
         let space = self.fs.volume(&self.root).ok().filter(|volume| volume.total > 0).map(|volume| {
             let max_reserve = if configured.is_default { volume.total / DEFAULT_RESERVE_DIVISOR } else { u64::MAX };
-            DiskSpaceMeasurement {
-                free: volume.usable.saturating_add(file_len),
-                total: volume.total,
-                reserve: configured.bytes.min(max_reserve),
-            }
+            let reserve = configured.bytes.min(max_reserve);
+            let free = volume.usable.saturating_add(file_len).saturating_add(self.preallocated(volume, reserve));
+            DiskSpaceMeasurement { free, total: volume.total, reserve }
         });
         let DiskSpaceMeasurement { free, reserve, .. } =
             space.unwrap_or(DiskSpaceMeasurement { free: u64::MAX, total: u64::MAX, reserve: configured.bytes });
@@ -195,11 +199,20 @@ impl DiskSpace {
         space
     }
 
+    fn preallocated(&self, volume: VolumeSpace, reserve: u64) -> u64 {
+        let written = self.unmeasured_bytes.swap(0, Ordering::Relaxed);
+        if !volume.preallocates {
+            return 0;
+        }
+        self.preallocation.lock().update(volume.usable, written, reserve, || preallocated_bytes(&self.root))
+    }
+
     /// Accounts for `bytes` that are about to be written to a file for which [`is_bulk`] is true.
     ///
     /// # Errors
     /// Fails if the write would leave less than half of the reserve free.
     pub(crate) fn account_for_write(&self, bytes: u64) -> io::Result<()> {
+        self.unmeasured_bytes.fetch_add(bytes, Ordering::Relaxed);
         if self.bytes_until_measurement.fetch_sub(bytes.cast_signed(), Ordering::Relaxed) >= bytes.cast_signed() {
             return Ok(());
         }

@@ -106,6 +106,8 @@ pub struct VolumeSpace {
     pub total: u64,
     /// The space available for writing.
     pub usable: u64,
+    /// Whether `usable` excludes blocks that the file system sets aside behind growing files, and takes back on demand.
+    pub preallocates: bool,
 }
 
 /// File and directory operations. Paths are used as given.

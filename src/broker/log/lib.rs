@@ -59,6 +59,7 @@ mod salvage;
 mod scanner;
 mod scrub;
 mod snapshot;
+mod speculative_blocks;
 mod trust;
 // The module is named after the type in it.
 #[allow(clippy::module_inception)]

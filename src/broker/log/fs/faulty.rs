@@ -269,7 +269,8 @@ impl FileSystem for FaultyFs {
 
     fn volume(&self, dir: &Path) -> io::Result<VolumeSpace> {
         let is_filled = self.faults.0.faults.lock().iter().any(|fault| fault.breakage == DiskFaultKind::Filled);
-        self.inner.volume(dir).map(|volume| VolumeSpace { usable: if is_filled { 0 } else { volume.usable }, ..volume })
+        let volume = self.inner.volume(dir)?;
+        Ok(if is_filled { VolumeSpace { usable: 0, preallocates: false, ..volume } } else { volume })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {

@@ -524,7 +524,7 @@ impl FileSystem for MemoryFs {
             MemoryFsNode::File(inode) => Some(state.inodes[*inode].data.len() as u64),
             MemoryFsNode::Dir => None,
         });
-        Ok(VolumeSpace { total: TOTAL, usable: TOTAL.saturating_sub(files.sum()) })
+        Ok(VolumeSpace { total: TOTAL, usable: TOTAL.saturating_sub(files.sum()), preallocates: false })
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {

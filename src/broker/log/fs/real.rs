@@ -167,8 +167,7 @@ struct RealFileLock {
     file: fs::File,
     /// The process that took the lock.
     process: u32,
-    /// The directory to sync on platforms without `syncfs`.
-    #[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
+    /// The directory to sync where `syncfs` is unavailable.
     dir: PathBuf,
 }
 
@@ -190,6 +189,12 @@ impl FileLock for RealFileLock {
 
     #[cfg(all(target_os = "linux", not(feature = "portable")))]
     fn sync_volume(&self) -> io::Result<()> {
+        // The kernel does not pass `syncfs` on to a FUSE server.
+        const FUSE_SUPER_MAGIC: i128 = 0x6573_5546;
+        if i128::from(rustix::fs::fstatfs(&self.file)?.f_type) == FUSE_SUPER_MAGIC {
+            return in_place(|| sync_all(&self.dir));
+        }
+
         // `syncfs` reports write errors since the file was opened, and the lock file stays open for the broker's
         // lifetime.
         Ok(in_place(|| rustix::fs::syncfs(&self.file))?)
@@ -201,8 +206,7 @@ impl FileLock for RealFileLock {
     }
 }
 
-/// Recursively syncs every file and directory in `dir`, on platforms without `syncfs`. Syncing a clean file is cheap.
-#[cfg_attr(all(target_os = "linux", not(feature = "portable")), allow(dead_code))]
+/// Recursively syncs every file and directory in `dir`, where `syncfs` is unavailable. Syncing a clean file is cheap.
 fn sync_all(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;

@@ -69,7 +69,10 @@ fn written_bytes_reduce_the_free_space() {
     let fs = MemoryFs::new();
     fs.create_dir_all(Path::new("/d")).unwrap();
     write(&fs, "/d/a", b"1234");
-    assert_eq!(fs.volume(Path::new("/d")).unwrap(), VolumeSpace { total: TOTAL, usable: TOTAL - 4 });
+    assert_eq!(
+        fs.volume(Path::new("/d")).unwrap(),
+        VolumeSpace { total: TOTAL, usable: TOTAL - 4, preallocates: false }
+    );
     assert!(fs.volume(Path::new("/e")).is_err());
 }
 

@@ -83,7 +83,12 @@ pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
 pub(super) fn volume(dir: &Path) -> io::Result<VolumeSpace> {
     let volume = rustix::fs::statvfs(dir)?;
     let bytes = |blocks: u64| blocks.saturating_mul(volume.f_frsize);
-    Ok(VolumeSpace { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail) })
+    Ok(VolumeSpace { total: bytes(volume.f_blocks), usable: bytes(volume.f_bavail), preallocates: is_xfs(dir)? })
+}
+
+fn is_xfs(dir: &Path) -> io::Result<bool> {
+    const XFS_SUPER_MAGIC: i128 = 0x5846_5342;
+    Ok(cfg!(target_os = "linux") && i128::from(rustix::fs::statfs(dir)?.f_type) == XFS_SUPER_MAGIC)
 }
 
 pub(super) fn open_files_limit() -> Option<u64> {

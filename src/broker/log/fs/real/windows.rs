@@ -83,7 +83,7 @@ pub(super) fn link(file: &Path, name: &Path) -> io::Result<()> {
 pub(super) fn volume(dir: &Path) -> io::Result<VolumeSpace> {
     // The path of a network share must end with a backslash.
     let name: Vec<u16> = fs::canonicalize(dir)?.join("").as_os_str().encode_wide().chain([0]).collect();
-    let mut volume = VolumeSpace { total: 0, usable: 0 };
+    let mut volume = VolumeSpace { total: 0, usable: 0, preallocates: false };
     // SAFETY: `name` is null-terminated, the first two output pointers are valid for writes, and the third may be null.
     checked(unsafe { GetDiskFreeSpaceExW(name.as_ptr(), &mut volume.usable, &mut volume.total, null_mut()) })?;
     Ok(volume)
