@@ -196,8 +196,9 @@ def test_maps_and_dates_round_trip_and_infinity_fails_its_row(topic: Subject) ->
         (with_x({"type": "string", "pattern": "^https?://.{1,2000}$"}), {"x": "https://shop.test/tea"}),
         (with_x({"type": "string", "pattern": r"^\p{Lu}[\p{L} .'-]{1,49}$"}), {"x": "Åre"}),
         ({"$defs": {"Part": with_x({"$ref": "#/$defs/Part"})}, "$ref": "#/$defs/Part"}, {"x": {"x": {}}}),
+        (with_x({"type": "string", "required": True}), {"x": "tea"}),
     ],
-    ids=["long repetition", "repeated Unicode class", "recursive model"],
+    ids=["long repetition", "repeated Unicode class", "recursive model", "required as in draft 3"],
 )
 def test_valid_schemas_accept_their_values(topic: Subject, schema: dict[str, Any], value: dict[str, Any]) -> None:
     assert topic.producer.send(topic.topic, value, value_format="json-schema", schema=schema).result().offset == 0

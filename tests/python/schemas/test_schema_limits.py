@@ -186,3 +186,9 @@ def test_the_options_of_extension_ranges_are_stored(topic: Subject) -> None:
     for ranges in ("extensions 5, 100 to 200 [verification = UNVERIFIED];", "extensions 5, 100 to 200 [(own) = 1];"):
         topic.register(f'syntax = "proto2"; message M {{ extensions 2; {ranges} }}', "PROTOBUF")
         assert f"extensions 2;\n  {ranges}" in topic.latest()["schema"]
+
+
+def test_a_schema_above_the_message_size_limit_is_a_client_error(new: Callable[[], Subject]) -> None:
+    response = new().post({"type": "object", "description": "x" * 2_000_000}, "JSON")
+    assert response["error_code"] == 42209
+    assert "max.message.bytes" in response["message"]

@@ -105,7 +105,14 @@ impl SchemaRegistry {
             }
 
             let pairs = decision.records.iter().map(|record| record.encode()).collect();
-            self.append(&partition, pairs).await?;
+            match self.append(&partition, pairs).await {
+                Err(ErrorCode::MESSAGE_TOO_LARGE | ErrorCode::RECORD_LIST_TOO_LARGE) => {
+                    let message = "the schema is too large: split it with references, or raise max.message.bytes of \
+                                   the topic _schemas";
+                    return Ok(Err(RegistryApiError::new(42209, message)));
+                }
+                result => result?,
+            }
             self.catch_up(&partition).await?;
             return Ok(Ok(decision.response));
         }

@@ -16,7 +16,11 @@ static ESCAPE: LazyLock<Regex> = LazyLock::new(|| Regex::new(r"\\[dsw]-|\\.").ex
 pub(super) fn standardized(schema: &Value) -> Value {
     match schema {
         Value::Array(items) => items.iter().map(standardized).collect(),
-        Value::Object(members) => members.iter().map(|(name, value)| (name.clone(), member(name, value))).collect(),
+        Value::Object(members) => {
+            // `"required": true` on a property is from draft 3, and means nothing in later drafts.
+            let keywords = members.iter().filter(|(name, value)| *name != "required" || !value.is_boolean());
+            keywords.map(|(name, value)| (name.clone(), member(name, value))).collect()
+        }
         _ => schema.clone(),
     }
 }
@@ -25,6 +29,9 @@ fn member(name: &str, value: &Value) -> Value {
     match (name, value) {
         ("$ref" | "$id", Value::String(uri)) => utf8_percent_encode(uri, NOT_IN_URI).to_string().into(),
         ("pattern", Value::String(pattern)) => ESCAPE.replace_all(pattern, escape).into(),
+        ("properties", Value::Object(properties)) => {
+            properties.iter().map(|(name, schema)| (name.clone(), standardized(schema))).collect()
+        }
         ("const", _) | ("enum", Value::Array(_)) => value.clone(),
         _ => standardized(value),
     }
