@@ -419,7 +419,10 @@ impl ReplicaManager {
             partition.with_log(|log| log.complete_flush(result))
         };
         for partition in self.all_open().iter().take_while(|_| !should_stop()) {
-            if let Err(error) = sync(partition).and_then(|()| partition.with_log(|log| log.save_manifest())) {
+            // A topic can be deleted while its log syncs.
+            if let Err(error) = sync(partition).and_then(|()| partition.with_log(|log| log.save_manifest()))
+                && !partition.is_closed()
+            {
                 tracing::warn!(partition = %partition.id(), %error, "could not sync a log");
             }
             self.sync_manifest(partition);
