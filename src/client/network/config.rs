@@ -234,7 +234,8 @@ pub struct ProducerConfig {
     pub idempotent: bool,
     /// `batch.size`, in bytes.
     pub batch_size: usize,
-    /// Whether batches may grow beyond `batch_size`, which is allowed if `batch.size` is not set.
+    /// Whether batches may grow beyond `batch_size`, which is allowed if `batch.size` is not set. With `acks=0` they
+    /// may not, because the producer would never learn that the topic's limit has been lowered.
     pub may_grow_batches: bool,
     /// `linger.ms`
     pub linger: Duration,
@@ -283,15 +284,16 @@ impl ProducerConfig {
             None => Compression::new(codec),
         };
 
+        let acks = match values.get(producer::ACKS).as_str() {
+            "0" => 0,
+            "1" => 1,
+            _ => -1,
+        };
         Ok(ProducerConfig {
-            acks: match values.get(producer::ACKS).as_str() {
-                "0" => 0,
-                "1" => 1,
-                _ => -1,
-            },
+            acks,
             idempotent: rules::idempotence(values),
             batch_size: values.get(producer::BATCH_SIZE) as usize,
-            may_grow_batches: !values.is_set(producer::BATCH_SIZE),
+            may_grow_batches: !values.is_set(producer::BATCH_SIZE) && acks != 0,
             linger: ms(values.get(producer::LINGER_MS)),
             is_linger_explicit: values.is_set(producer::LINGER_MS),
             buffer_memory: values.get(producer::BUFFER_MEMORY) as usize,

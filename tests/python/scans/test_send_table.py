@@ -247,22 +247,20 @@ def batch_sizes(
         ({}, {}, True, 1_000_000),
         ({}, {}, False, 1_000_000),
         ({}, {"acks": 1}, True, 1_000_000),
-        ({}, {"acks": 0}, True, 1_000_000),
+        ({}, {"acks": 1}, False, 1_000_000),
         ({}, {"compression_type": "lz4"}, True, 1_000_000),
         ({"max_message_bytes": 200_000}, {"acks": 1}, True, 200_000),
-        ({"max_message_bytes": 200_000}, {"acks": 0}, True, 200_000),
-        ({"max_message_bytes": 20_000}, {"acks": 0}, True, 20_000),
+        ({"max_message_bytes": 20_000}, {"acks": 1}, True, 20_000),
         (
             {"segment_bytes": 1 << 20, "max_message_bytes": 10_000_000},
             {"max_request_size": 10_000_000},
             True,
             1_000_000,
         ),
-        ({}, {"acks": 0, "max_request_size": 400_000}, True, 400_000),
-        ({}, {"acks": 0, "buffer_memory": 600_000}, True, 150_000),
+        ({}, {"acks": 1, "max_request_size": 400_000}, True, 400_000),
+        ({}, {"acks": 1, "buffer_memory": 600_000}, True, 150_000),
         ({}, {"batch_size": 16_384}, True, 16_384),
-        ({}, {"acks": 0}, False, 16_384),
-        ({}, {"acks": 1}, False, 16_384),
+        ({}, {"acks": 0}, True, 16_384),
     ],
 )
 def test_large_table_batches_grow_to_the_allowed_size(
@@ -286,6 +284,16 @@ def test_large_table_batches_fit_broker_request_size_limit(acks: Any) -> None:
             # With `acks=0` there is no response to wait for, so consume the records instead.
             with cluster.consumer(topic.name, auto_offset_reset="earliest") as consumer:
                 assert [message.value for message in itertools.islice(consumer, len(values))] == values
+
+
+@pytest.mark.parametrize("acks", [0, 1])
+def test_lowering_the_size_limit_keeps_all_records_in_order(cluster: sl.Cluster, topic: sl.Topic, acks: int) -> None:
+    values = [b"%01000d" % number for number in range(6_000)]
+    with cluster.producer(acks=acks) as producer, cluster.consumer(topic.name, start="earliest") as consumer:
+        for half in (values[:3_000], values[3_000:]):
+            producer.send_table(topic.name, pa.table({"v": half}), value="v", partition=0)
+            assert [message.value for message in itertools.islice(consumer, len(half))] == half
+            cluster.admin().alter_configs(topic=topic.name, set={"max.message.bytes": 100_000})
 
 
 def test_batches_do_not_grow_while_the_limit_of_a_replica_is_unknown() -> None:

@@ -367,7 +367,9 @@ impl ProduceBatchScheduler {
                 PartitionSendAction::Batch(sealed) => {
                     // Without sequence numbers, newer batches could overtake one that is rejected as too large.
                     if !self.config.idempotent && self.config.acks != 0 {
-                        self.partitions[slot].hold_if_size_is_untested(&sealed);
+                        let is_grown =
+                            self.config.may_grow_batches && sealed.uncompressed_size > self.config.batch_size;
+                        self.partitions[slot].hold_if_it_may_split(&sealed, is_grown);
                     }
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += sealed.bytes.len();

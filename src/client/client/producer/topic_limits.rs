@@ -1,11 +1,9 @@
 //! Looks up the largest batch that a topic and its brokers accept.
 //!
-//! A rejected batch is lost with `acks=0`, and can be reordered without idempotence, so batches exceed `batch.size` only
-//! once the topic and broker configs have arrived. Sending does not wait for them.
+//! Batches exceed `batch.size` only once the topic and broker configs have arrived. Sending does not wait for them.
 //!
-//! Unprivileged users cannot read these configs. A producer that receives acknowledgements then assumes Kafka's default
-//! request limit. If the producer can split a rejected batch without reordering records, it also assumes Kafka's default
-//! batch limit.
+//! Unprivileged users cannot read these configs. The producer then assumes Kafka's defaults, and splits a batch that is
+//! rejected as too large.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,24 +29,6 @@ pub(super) const DEFAULT_BATCH_LIMIT: usize = 1_048_588;
 /// Kafka's default for `socket.request.max.bytes`.
 pub(super) const DEFAULT_REQUEST_LIMIT: usize = 100 << 20;
 
-/// The limits to use if the cluster does not disclose them.
-#[derive(Clone, Copy)]
-struct AssumedLimits {
-    batch: Option<usize>,
-    request: Option<usize>,
-}
-
-impl AssumedLimits {
-    fn new(config: &ProducerConfig) -> AssumedLimits {
-        let is_acknowledged = config.acks != 0;
-        let splits_in_order = is_acknowledged && (config.idempotent || config.max_in_flight == 1);
-        AssumedLimits {
-            batch: splits_in_order.then_some(DEFAULT_BATCH_LIMIT),
-            request: is_acknowledged.then_some(DEFAULT_REQUEST_LIMIT),
-        }
-    }
-}
-
 /// The largest batch and request sizes that all of a topic's brokers accept.
 struct ProduceSizeLimits {
     batch: usize,
@@ -66,7 +46,7 @@ pub(super) async fn max_batch_size(
     let partitions = view.topics.get(&topic)?.partitions.len();
 
     let admin = Admin::with_network(network, config.request_timeout);
-    let limits = fetch_size_limits(admin, topic, brokers, AssumedLimits::new(&config)).await?;
+    let limits = fetch_size_limits(admin, topic, brokers).await?;
     Some(batch_size_within(&config, &limits, partitions))
 }
 
@@ -76,17 +56,12 @@ fn replica_brokers(view: &MetadataSnapshot, topic: &str) -> Option<BTreeSet<Node
     replicas.map(|id| view.brokers.contains_key(id).then_some(*id)).collect()
 }
 
-/// Fetches the size limits of a topic and its brokers. Returns `None` if a limit can be neither read nor assumed.
-async fn fetch_size_limits(
-    admin: Admin,
-    topic: Arc<str>,
-    brokers: BTreeSet<NodeId>,
-    assumed: AssumedLimits,
-) -> Option<ProduceSizeLimits> {
+/// Fetches the size limits of a topic and its brokers. Returns `None` after a transient error.
+async fn fetch_size_limits(admin: Admin, topic: Arc<str>, brokers: BTreeSet<NodeId>) -> Option<ProduceSizeLimits> {
     let requests = brokers
         .into_iter()
-        .map(|id| min_config_value(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS, assumed.request));
-    let batch = min_config_value(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, assumed.batch);
+        .map(|id| min_config_value(&admin, ConfigResource::Broker(Some(id)), REQUEST_LIMITS, DEFAULT_REQUEST_LIMIT));
+    let batch = min_config_value(&admin, ConfigResource::Topic(topic.to_string()), BATCH_LIMITS, DEFAULT_BATCH_LIMIT);
     let (batch, requests) = join(batch, join_all(requests)).await;
 
     // `None` sorts before every `Some`, so one unknown limit makes the minimum `None`.
@@ -94,19 +69,14 @@ async fn fetch_size_limits(
 }
 
 /// Returns the minimum value of the named configs, substituting `assumed` for any that the cluster does not disclose.
-async fn min_config_value(
-    admin: &Admin,
-    resource: ConfigResource,
-    names: &[&str],
-    assumed: Option<usize>,
-) -> Option<usize> {
+async fn min_config_value(admin: &Admin, resource: ConfigResource, names: &[&str], assumed: usize) -> Option<usize> {
     let configs = match admin.configs_of(resource).await {
         Ok(configs) => configs,
         Err(error) if error.retriable() => return None,
-        Err(_) => return assumed,
+        Err(_) => return Some(assumed),
     };
     let value = |name: &&str| configs.iter().find(|config| config.name == *name)?.value.as_ref()?.parse::<usize>().ok();
-    names.iter().map(|name| value(name).or(assumed)).min()?
+    names.iter().map(|name| value(name).unwrap_or(assumed)).min()
 }
 
 /// Returns the largest uncompressed batch size that fits within `limits`.

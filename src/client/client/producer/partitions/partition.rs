@@ -10,8 +10,8 @@
 //! ```
 //! Rules for all producers:
 //! - A batch that needs a retry is sent before newer batches, alone, and only when no older batch is in flight.
-//! - Without idempotence, newer batches wait for a batch that is larger than any written so far. If that batch had to
-//!   be split, they would overtake its parts.
+//! - Without idempotence, newer batches wait for a batch that is larger than any written so far, or that has grown
+//!   beyond `batch.size`. If that batch had to be split, they would overtake its parts.
 //!
 //! Rules for an idempotent producer, which writes each record exactly once and in order, or fails it:
 //! - A batch gets its sequence number when it is first sent. It keeps its producer id, epoch and sequence number for as
@@ -357,8 +357,8 @@ impl PartitionProduceState {
     }
 
     /// Holds back newer batches while this one is in flight, if it may have to be split.
-    pub(super) fn hold_if_size_is_untested(&mut self, sealed: &SealedBatch) {
-        if sealed.record_count > 1 && sealed.bytes.len() > self.accepted_bytes {
+    pub(super) fn hold_if_it_may_split(&mut self, sealed: &SealedBatch, is_grown: bool) {
+        if sealed.record_count > 1 && (is_grown || sealed.bytes.len() > self.accepted_bytes) {
             self.size_probe = self.size_probe.max(Some(sealed.order));
         }
     }
