@@ -18,12 +18,13 @@ import startup
 import steady_state
 import sweep
 from clusters import SYSTEMS, Cluster, running
-from readme import CPU_TITLES, update_readme
+from readme import update_readme
 from report import RUNS, Runs, cell, collected, publish, shown, table, times
 from sweep_report import latency_table, write_chart
 from workloads import REPLICATED_WORKLOADS, WORKLOADS
 
 TABLES = ["single", "replicated", "latency", "startup"]
+CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
 #: The first workload on a cluster starts from a cold JVM, so its warm-up may take this many times as long.
 COLD_START_FACTOR = 3
 

@@ -1,16 +1,15 @@
 """Builds README's performance tables from the benchmark pages. As a script, it prints them."""
 
-import statistics
 from collections import defaultdict
 
 from report import ROOT, published_rows, published_section, shown, table, with_section
 
-CPU_TITLES = {"single": "One broker", "replicated": "Three replicas"}
 #: The label, section and workload of each row of the first table.
 DURABILITY_ROWS = [
     ("One broker, 1 MB batches", "durability-single", "Batches of 1 MB"),
     ("One broker, 1,000 producers of single records", "durability-single", "1,000 producers"),
     ("One broker, one producer that waits for each record", "durability-single", "1 producer"),
+    ("The same producer, on an imitated cloud volume", "durability-volume", "1 producer"),
     ("Three replicas, 16 KB batches", "durability-replicated", "Batches of 16 KB"),
 ]
 FAILOVER_FAULTS = ("Killed", "Unplugged", "Hung disk")
@@ -21,7 +20,6 @@ FAILOVER = "docs/development/failover-benchmarks.md#failover"
 SLOW_NODES = "docs/development/failover-benchmarks.md#slow-nodes"
 DURABILITY = "docs/development/benchmarks.md#durability"
 REPLAY = "docs/development/benchmarks.md#replay-from-a-slow-disk"
-THROUGHPUT = "docs/development/benchmarks.md#throughput-and-cpu-per-record"
 
 
 def median(cell: str) -> str:
@@ -81,19 +79,11 @@ def replay_row() -> list[str]:
     return [f"[p99 latency beside eight replays from a slow disk (ms)]({REPLAY})", kafka, p99_by_broker["Strandline"]]
 
 
-def cpu_row() -> list[str]:
-    """Return the median and the range of the improvement factors."""
-    factors = [float(row[3]) for mark in CPU_TITLES for row in published_rows(mark)]
-    label = f"[Relative CPU efficiency, median of {len(factors)} workloads]({THROUGHPUT})"
-    return [label, "1", f"{statistics.median_low(factors):.2g} ({min(factors):.2g} to {max(factors):.2g})"]
-
-
 def sources() -> str:
     """Return one line that names each machine on which the table's figures were measured, with its commits."""
     commits_by_machine = defaultdict(set)
     for mark in (
         *(mark for _, mark, _ in DURABILITY_ROWS),
-        *CPU_TITLES,
         "replay",
         "failover",
         "failover-slow",
@@ -112,7 +102,7 @@ def sources() -> str:
 
 def summary() -> str:
     """Return the tables, followed by the hardware and commit of their sources."""
-    rows = [cpu_row(), replay_row(), failover_row(), slow_node_row(), startup_row()]
+    rows = [replay_row(), failover_row(), slow_node_row(), startup_row()]
     heads = [text.strip() for text in published_section("startup")[0][1:-1].split("|")]
     return "\n\n".join([durability_table(), table(heads, filter(None, rows)), sources()])
 

@@ -138,16 +138,15 @@ def test_readme_states_the_slowest_read_into_a_table() -> None:
     assert float(claimed) == pytest.approx(elapsed("confluent-kafka") / slowest, rel=0.03)
 
 
-def test_readme_names_the_workload_with_the_lowest_cpu_efficiency() -> None:
-    # Only the CPU tables have a factor followed by exactly two columns with one figure for each system.
-    rows = re.findall(
-        r"^\| ([^|]+) \|[^|]+\|[^|]+\| ([\d.]+) (?:\|[^|;]+;[^|;]+){2}\|$", benchmark_pages(), re.MULTILINE
-    )
-    workload, factor = min(rows, key=lambda row: float(row[1]))
-    assert workload == "Java clients, 5,000 records/s through 100 partitions"
+def test_readme_states_how_much_slower_a_lone_producer_is() -> None:
+    [claimed] = re.findall(r"reaches (\S+) times Kafka's rate, or (\S+) times on a cloud volume", readme_prose())
+    local, _replicated, volume = re.findall(r"^\| 1 producer \|.* ([\d.]+); ", benchmark_pages(), re.MULTILINE)
+    assert claimed == (f"{float(local):.2f}", f"{float(volume):.2f}")
 
-    [claimed] = re.findall(r"Java clients at a low rate\S+ at (\S+) times", readme_prose())
-    assert float(claimed) == pytest.approx(1 / float(factor), rel=0.03)
+
+def test_readme_and_the_installation_guide_state_the_same_build_time() -> None:
+    [minutes] = re.findall(r"about (\d+) CPU minutes", readme_prose())
+    assert re.search(rf"about {minutes}\s+CPU\s+minutes", (DOCS / "getting-started/installation.md").read_text())
 
 
 def test_readme_links_to_existing_headings() -> None:
