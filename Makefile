@@ -164,8 +164,9 @@ check-without-default-features: $(BUILDER)
 doc: $(BUILDER) ## build the Rust API documentation, and check its links
 	RUSTDOCFLAGS="-D warnings" PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo doc $(LOCKED) $(ALL) --no-deps
 
-docs: $(VENV)/.docs ## build the manual in site/, and check its links
+docs: $(VENV)/.docs ## build the manual and its llms.txt in site/, and check its links
 	$(BIN)/zensical build --strict --clean
+	$(BIN)/python packaging/llms_txt.py
 
 fix: $(TOOLS) ## format the code, and apply lint fixes
 	PYO3_PYTHON=$(CURDIR)/$(BIN)/python cargo clippy $(ALL) --all-targets --fix --allow-dirty --allow-staged
