@@ -5,7 +5,7 @@ SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DELETE_ON_ERROR:
 .DEFAULT_GOAL := help
-.PHONY: help prerequisites demo develop test test-all test-remainder test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres test-free-threaded soak setup peers verify check-without-default-features doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
+.PHONY: help prerequisites demo develop test test-all test-remainder test-docs test-binaries test-rust test-python test-oldest test-portable test-peers test-postgres test-free-threaded test-latest-python soak setup peers verify check-without-default-features doc docs fix lock bench bench-micro fuzz corpus notebooks pictures clean
 
 # On Windows, only the release targets work: run `make wheel binary` in Git Bash.
 EXE := $(if $(filter Windows_NT,$(OS)),.exe)
@@ -122,6 +122,16 @@ test-free-threaded: ## run the client, scan and fixture tests on free-threaded P
 	$(FREE_THREADED)/python -m pip install -q --no-compile $(call pinned,venv) --group free-threaded . \
 	  -C build-args='$(LOCKED) --compression-method stored --profile dev --features test-util'
 	@$(RUN_TESTS) free_threaded $(FREE_THREADED)
+
+# Ray and PyIceberg have no build for this version, so the other suites use the one in .python-version.
+LATEST_PYTHON := python3.15
+test-latest-python: BIN := $(VENV)/.$(LATEST_PYTHON)/bin
+test-latest-python: ## run the client tests on Python 3.15, which must be installed
+	[ -x $(BIN)/pip ] || $(LATEST_PYTHON) -m venv $(VENV)/.$(LATEST_PYTHON)
+	$(BIN)/python -m pip install -q --constraint $(CONSTRAINTS)/venv.txt pip
+	$(BIN)/python -m pip install -q --no-compile $(call pinned,venv) --group latest-python . \
+	  -C build-args='$(LOCKED) --compression-method stored --profile dev --features test-util'
+	@$(RUN_TESTS) python_all tests/python/clients
 
 # TIMES multiplies the number of seeds and cases.
 TIMES ?= 5

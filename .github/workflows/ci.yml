@@ -45,6 +45,20 @@ jobs:
           restore-keys: dependencies-
       - run: .ci/run
 
+  latest-python:
+    runs-on: ubuntu-24.04
+    container:
+      image: rust:1.100-bookworm
+      options: --privileged --init --shm-size 2g
+      volumes: [/tmp]
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+      - run: make test-latest-python
+
   windows:
     runs-on: ubuntu-24.04
     container: rust:1.100-bookworm

@@ -9,8 +9,6 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from pyiceberg.catalog import load_catalog
-
 import strandline as sl
 
 BINARY = os.environ.get("STRANDLINE_BIN") or str(Path(sys.executable).parent / "strandline")
@@ -67,6 +65,9 @@ def iso(timestamp: int) -> str:
 
 def table(cluster: sl.Cluster, name: str) -> Any:
     """Return the rows of a topic's Iceberg table as a `pyarrow.Table`."""
+    # Imported here because PyIceberg has no build for the latest Python, on which the client tests use this module.
+    from pyiceberg.catalog import load_catalog
+
     catalog = load_catalog("topics", type="rest", uri=cluster.iceberg_catalog_url.split(",")[0])
     return catalog.load_table(f"topics.{name}").scan().to_arrow()
 
