@@ -73,6 +73,8 @@ def test_pages_work_with_apache_kafka(kafka: Broker, browser: webdriver.Chrome) 
 
         page.click("Configs")
         page.write("retention.bytes", "1 GB")
+        page.click("Change and allow deletion")
         page.see("Invalid value 1 GB")
         page.write("retention.bytes", "1000000000")
+        page.click("Change and allow deletion")
         page.see("Set to 1000000000.")

@@ -370,6 +370,7 @@ def test_console_controls_brokers_network_and_clock(browser: webdriver.Chrome) -
         page = Page(browser, console.url)
         page.open("#/topics/replicated/configs")
         page.write("retention.ms", "3600000")
+        page.click("Change and allow deletion")
         page.see("this topic")
         page.click("Brokers")
         page.click("Kill broker 2")

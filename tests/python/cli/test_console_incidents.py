@@ -336,6 +336,7 @@ def test_config_change_happens_once_and_shows_its_outcome_in_view(page: Page, si
     page.open("#/topics/tuned/configs")
     names = page.column("Configs", 0)
     page.write("retention.ms", "7 days")
+    page.click("Change and allow deletion")
     field = page.find("retention.ms", "input")
     outcome = "return arguments[0].closest('td').querySelector('.outcome').innerText"
     page.until("the explanation", lambda: "7 days" in page.script(outcome, field))
@@ -344,6 +345,7 @@ def test_config_change_happens_once_and_shows_its_outcome_in_view(page: Page, si
     field.send_keys("3600000")
     button = page.script("return arguments[0].nextElementSibling", field)
     ActionChains(page.browser).click(button).pause(0.2).click().perform()
+    page.click("Change and allow deletion")
     page.see("Set to 3600000.", "this topic")
     assert [row[0] for row in page.rows("Configs") if row[2] == "this topic"] == ["retention.ms"]
     assert page.column("Configs", 0) == names

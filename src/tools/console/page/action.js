@@ -12,10 +12,31 @@ export function change(path, body) {
   return api(path, {}, { method: "POST", headers, body: JSON.stringify(body), timeout: 60_000 });
 }
 
+/** Asks for a confirmation in a modal dialog, and returns whether the user chose `action`. Cancel has the focus. */
+export function confirmed(question, action) {
+  // `window.confirm` is blocked in a notebook's iframe.
+  const choice = (text, properties) =>
+    h("button", { type: "button", "data-action": true, onclick: () => dialog.close(text), ...properties }, text);
+  const choices = h("div", { class: "bar" }, choice("Cancel", { autofocus: true }), choice(action, { class: "bad" }));
+  const dialog = h("dialog", { role: "alertdialog", "aria-labelledby": "question" }, h("p", { id: "question" }, question), choices);
+  const answered = new AbortController();
+  addEventListener("hashchange", () => dialog.close(), { signal: answered.signal });
+
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      answered.abort();
+      dialog.remove();
+      resolve(dialog.returnValue === action);
+    });
+  });
+}
+
 /**
  * Creates the place for the outcome of a group of controls. `run(name, work)` calls `work` after the group's earlier
  * actions, unless an action of that name is still pending, and shows the text that it returns or the error that it
- * throws. `work` receives a function that shows its progress.
+ * throws. `work` receives a function that shows its progress. `clear()` removes an outcome that no longer holds.
  */
 export function outcome() {
   const element = h("span", { class: "outcome", role: "status" });
@@ -38,7 +59,7 @@ export function outcome() {
     pending.add(name);
     queue = queue.then(() => perform(name, work));
   }
-  return { element, run };
+  return { element, run, clear: () => fill(element) };
 }
 
 /** Enables or disables a control. Unlike `disabled`, this keeps its focus. */
