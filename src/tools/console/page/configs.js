@@ -86,6 +86,7 @@ export function showConfigs(place, { name, signal }) {
   const list = table({
     label: "Configs",
     id: (config) => config.name,
+    hasOwnLayout: true,
     attributes: (config) => ({ class: config.is_own ? "own" : null }),
     columns: [
       column("Config", (config) => h("code", null, config.name), "name"),

@@ -32,7 +32,11 @@ export function keepFocus(place, update) {
 
   const label = (element) => element.getAttribute("aria-label") ?? element.textContent;
   const controls = [...place.querySelectorAll("a[href], button, input, select")];
-  const twin = place.contains(focused) ? focused : controls.find((control) => label(control) === label(focused));
+  const target = focused.getAttribute("href");
+  const hasSameLabel = (control) => label(control) === label(focused);
+  // A link's text may include a state that has changed, but its target stays the same.
+  const links = controls.filter((control) => target !== null && control.getAttribute("href") === target);
+  const twin = place.contains(focused) ? focused : (links.find(hasSameLabel) ?? controls.find(hasSameLabel) ?? links[0]);
   (twin ?? controls[0] ?? document.getElementById("view")).focus({ preventScroll: true });
 }
 

@@ -6,23 +6,23 @@ import { h, keepFocus } from "./dom.js";
 export const column = (head, cell, kind, title) => ({ head, cell, kind, title });
 
 /**
- * Creates a table, which scrolls sideways if the window is too narrow. `id` returns a row's unique key. The cells of a
- * column with `isFixed` are rendered only once, so that they keep their state.
+ * Creates a table. `id` returns a row's unique key. The cells of a column with `isFixed` are rendered only once, so
+ * that they keep their state. On a phone, rows wrap and each cell is labeled, unless the table `hasOwnLayout`.
  */
-export function table({ label, columns, id, attributes = () => ({}) }) {
+export function table({ label, columns, id, attributes = () => ({}), hasOwnLayout = false }) {
   const head = ({ head, kind, title }) => h("th", { scope: "col", class: kind, title }, head);
   const body = h("tbody");
-  const content = h("table", { "aria-label": label }, h("thead", null, h("tr", null, columns.map(head))), body);
+  const content = h("table", { "aria-label": label, class: hasOwnLayout ? "wraps" : "wraps labeled" }, h("thead", null, h("tr", null, columns.map(head))), body);
   const element = h("div", { class: "scroll", hidden: true }, content);
   let shown = new Map();
 
   /** Creates or updates a row. Unchanged cells keep their DOM nodes, which preserves focus and text selection. */
   function render(row) {
     const line = shown.get(id(row)) ?? h("tr");
-    columns.forEach(({ cell, kind, isFixed }, index) => {
+    columns.forEach(({ head, cell, kind, isFixed }, index) => {
       const known = line.cells[index];
       if (known && isFixed) return;
-      const fresh = h("td", { class: kind }, cell(row));
+      const fresh = h("td", { class: kind, "data-label": head.textContent ?? (head || null) }, cell(row));
       if (!known) line.append(fresh);
       else if (!fresh.isEqualNode(known)) keepFocus(line, () => known.replaceWith(fresh));
     });
