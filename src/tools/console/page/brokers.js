@@ -140,8 +140,9 @@ export function showBrokers(place, { signal }) {
       dims: [list.element, problems],
       load: (signal) => Promise.all([api("brokers", {}, { signal }), api("cluster", {}, { signal })]),
       show: showCluster,
-      onStale() {
-        isStale = true;
+      onStale({ hasFailed }) {
+        // A slow answer only dims the states. One frozen broker causes that, and says nothing about the others.
+        isStale = hasFailed;
         show();
       },
     }),

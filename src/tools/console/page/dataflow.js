@@ -5,6 +5,9 @@ import { named, svg } from "./dom.js";
 /** The color class of each job state. */
 export const SEVERITY = { running: "good", waiting: "warn", retrying: "warn", failed: "bad", lost: "bad", stopped: "quiet" };
 
+/** What the state `lost` means. */
+export const LOST = "The job missed three heartbeats: its process was killed, hangs or cannot reach the cluster.";
+
 /** Node sizes and gaps in pixels. */
 const HEIGHT = 40;
 const ROW_GAP = 14;

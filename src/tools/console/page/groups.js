@@ -1,6 +1,7 @@
 // The groups view: members, lag, and a chart of lag over time.
 
-import { counted, duration, figure, fill, fillFacts, h, named, number, svg } from "./dom.js";
+import { LOST, SEVERITY } from "./dataflow.js";
+import { counted, duration, figure, fillFacts, h, named, number, svg } from "./dom.js";
 import { pagedList, sortable } from "./list.js";
 import { api } from "./load.js";
 import { column, table } from "./table.js";
@@ -8,15 +9,18 @@ import { column, table } from "./table.js";
 /** The maximum number of points in a chart. `STEP` is the sampling interval in milliseconds. */
 const POINTS = 450;
 const STEP = 2000;
+/** The widest digit of an axis label, in pixels. */
+const DIGIT_WIDTH = 7.5;
 
 /** The samples, `{ at, lag, isPartial }`, of each group viewed since the page was loaded. A null lag is a gap. */
 const history = new Map();
 
 /** Renders the state of a group or its pipeline. Rebalancing groups are highlighted. */
-function stateOf({ state, pipeline }) {
+function stateOf({ id, state, pipeline }) {
   if (pipeline) {
-    const title = "This group belongs to a job; the Jobs page shows its full status";
-    return h("span", { class: pipeline === "Running" ? "state good" : "quiet", title }, pipeline);
+    const jobState = pipeline.toLowerCase();
+    const title = jobState === "lost" ? LOST : "This group belongs to a job, whose page shows its full status";
+    return h("a", { href: named("#/jobs", id), class: `state ${SEVERITY[jobState]}`, title }, jobState);
   }
   const kind = { Stable: "", Empty: "quiet", Dead: "quiet" }[state] ?? "state warn";
   return h("span", { class: kind }, state || "–");
@@ -61,8 +65,9 @@ function runsOf(points) {
 
 /** Draws the lag over time. Lower bounds are dashed. */
 function chart(points, width) {
-  const [height, left, bottom, top] = [140, 60, 20, 8];
+  const [height, bottom, top] = [140, 20, 8];
   const most = Math.max(1, ...points.map((point) => point.lag ?? 0));
+  const left = Math.max(60, number(most).length * DIGIT_WIDTH + 10);
   const [first, last] = [points[0], points.at(-1)];
   // The time axis spans at least a minute, so that the first few points are not stretched.
   const span = Math.max(last.at - first.at, 60_000);
@@ -195,11 +200,16 @@ export function showGroup(place, view) {
     return group.partitions;
   }
 
+  function explainMissing(error) {
+    if (error.status !== 404) throw error;
+    throw new Error(`Group "${name}" not found. It was deleted, or no consumer has used it yet.`);
+  }
+
   const { element, update } = pagedList(view, {
     list,
     every: STEP,
     dims: [facts, members.element],
-    load: (parameters, signal) => api("group", { ...parameters, id: name }, { signal }),
+    load: (parameters, signal) => api("group", { ...parameters, id: name }, { signal }).catch(explainMissing),
     show,
     empty: () => "The group has no committed offsets and no assigned partitions.",
     onStale: () => sample(null),

@@ -1,10 +1,13 @@
 // Jobs: the list with its dataflow graph, and one job with its error and query.
 
-import { SEVERITY, dataflow, isTopic } from "./dataflow.js";
+import { LOST, SEVERITY, dataflow, isTopic } from "./dataflow.js";
 import { duration, figure, fill, fillFacts, h, listed, named, number, size } from "./dom.js";
 import { pagedList } from "./list.js";
 import { api, watch } from "./load.js";
 import { column, table } from "./table.js";
+
+/** The number of characters of an error that the list shows. The job's page shows all of it. */
+const LONGEST_ERROR = 200;
 
 const stateOf = (job) => h("span", { class: `state ${SEVERITY[job.state]}` }, job.state, job.stalled && ", stalled");
 const lagOf = (job) => figure(job.lag, job.kind === "capture" ? size : number);
@@ -15,7 +18,8 @@ function lastSuccess({ success_age_ms: age }) {
 }
 
 function message({ error, state, waits_for: reason }) {
-  if (error) return h("span", { class: "bad", title: error }, error);
+  if (state === "lost") return h("span", { class: "bad" }, LOST, error && ` Last error: ${error}`);
+  if (error) return h("span", { class: "bad", title: error }, error.length > LONGEST_ERROR ? `${error.slice(0, LONGEST_ERROR)}…` : error);
   return state === "waiting" && reason ? h("span", { class: "quiet" }, `Waiting for ${reason}`) : null;
 }
 
@@ -78,6 +82,7 @@ export function showJob(place, { name, signal }) {
     fillFacts(facts, [stateOf(job), job.kind, ["lag ", lagOf(job)], `last success ${lastSuccess(job)}`]);
     fill(
       texts,
+      job.state === "lost" && h("p", { class: "bad" }, `${LOST} Check its host, and run it again to resume from its last checkpoint.`),
       section("Error", job.error, "bad"),
       section("Traceback", job.traceback),
       section("Waiting for", job.waits_for),

@@ -12,20 +12,22 @@ export async function request(path, parameters, { signal, timeout = TIMEOUT, rea
   const timer = new AbortController();
   const timerId = setTimeout(() => timer.abort(), timeout);
   let failure;
+  let status;
   try {
     const signals = AbortSignal.any([timer.signal, signal].filter(Boolean));
     const response = await fetch(address(`api/${path}`, parameters), { ...options, signal: signals });
     if (response.ok) return await read(response);
+    status = response.status;
     const answer = await response.json().catch(() => null);
     failure = answer?.error ?? `The server answered with status ${response.status}.`;
   } catch (error) {
     if (signal?.aborted) throw error;
-    const cause = timer.signal.aborted ? `did not answer within ${duration(timeout)}` : "cannot be reached";
-    failure = `The console's server ${cause}.`;
+    const late = `No answer within ${duration(timeout)}: a broker, the schema registry or the console's server is not responding.`;
+    failure = timer.signal.aborted ? late : "The console's server cannot be reached.";
   } finally {
     clearTimeout(timerId);
   }
-  throw new Error(failure);
+  throw Object.assign(new Error(failure), { status });
 }
 
 /** Sends an API request, and returns the parsed response. */
@@ -47,12 +49,12 @@ export const clickEnded = () => press;
 
 /** The state of each running `watch`. */
 const sources = new Set();
-/** How many milliseconds old the cluster's own metadata is, or null if it is current. */
-let metadataAge = null;
+/** When the cluster's own metadata was last current, or null if it still is. */
+let metadataAt = null;
 
 /** Marks all figures as stale while no broker has current metadata. */
 export function setMetadataAge(millis) {
-  metadataAge = millis;
+  metadataAt = millis === null ? null : Date.now() - millis;
 }
 
 /** Dims the figures of every stale source, and explains why in the banner. */
@@ -62,24 +64,37 @@ function showFreshness() {
   let oldest = null;
   let isWaiting = false;
   for (const source of sources) {
-    const age = now - (source.loadedAt ?? source.startedAt);
-    const isLate = source.error !== null || age > (source.loadedAt === null ? 0 : source.every) + GRACE;
-    const isStale = isLate || (metadataAge !== null && source.dims.length > 0);
+    // A frozen broker slows every refresh, so a refresh is due only after as long as the previous one took.
+    const dueAt = source.loadedAt === null ? source.startedAt : source.loadedAt + source.every + source.loadMillis;
+    const isLate = source.error !== null || now > dueAt + GRACE;
+    const isStale = isLate || (metadataAt !== null && source.dims.length > 0);
     if (source.error) reasons.add(source.error.message);
-    if (isStale && source.loadedAt !== null && source.dims.length > 0) oldest = Math.max(oldest, age + (metadataAge ?? 0));
+    if (isStale && source.loadedAt !== null && source.dims.length > 0) {
+      oldest = Math.max(oldest, now - Math.min(source.loadedAt, metadataAt ?? now));
+    }
     isWaiting ||= isLate;
 
     for (const element of source.dims) element.classList.toggle("stale", isStale);
-    if (isLate) source.onStale?.();
+    if (isLate) source.onStale?.({ hasFailed: source.error !== null });
   }
 
-  if (metadataAge !== null) reasons.add("No broker has current metadata.");
+  if (metadataAt !== null) reasons.add("No broker has current metadata.");
   if (isWaiting && !reasons.size) reasons.add("Waiting for an answer.");
   const [age, reason] = document.getElementById("stale").children;
   age.textContent = oldest === null ? "" : `Not current: the dimmed figures are ${duration(Math.ceil(oldest / 1000) * 1000)} old.`;
   fill(reason, [...reasons].map((text) => h("span", null, text)));
   age.parentElement.hidden = !reasons.size;
 }
+
+/** Keeps the sticky banner from covering the focused element. */
+function avoidBanner([{ target: banner }]) {
+  const height = banner.offsetHeight;
+  document.documentElement.style.scrollPaddingTop = height ? `${height + 8}px` : "";
+  const focused = document.activeElement;
+  const { top, bottom } = focused.getBoundingClientRect();
+  if (focused.matches("main *") && !focused.closest("aside") && top < height && bottom > 0) focused.scrollIntoView({ block: "nearest" });
+}
+new ResizeObserver(avoidBanner).observe(document.getElementById("stale"));
 setInterval(showFreshness, 1000);
 
 /**
@@ -88,7 +103,7 @@ setInterval(showFreshness, 1000);
  * Polling pauses while the page is hidden. Returns a function that reloads immediately.
  */
 export function watch({ signal, every = 3000, delay = () => every, dims, load, show, onStale }) {
-  const source = { every, dims, onStale, startedAt: Date.now(), loadedAt: null, error: null };
+  const source = { every, dims, onStale, startedAt: Date.now(), loadedAt: null, loadMillis: 0, error: null };
   let latest = null;
   let timer;
 
@@ -97,12 +112,14 @@ export function watch({ signal, every = 3000, delay = () => every, dims, load, s
     clearTimeout(timer);
     latest?.abort();
     const round = (latest = new AbortController());
+    const requestedAt = Date.now();
     try {
       const answer = await load(round.signal);
       await clickEnded();
       if (round.signal.aborted) return;
       show(answer);
       source.loadedAt = Date.now();
+      source.loadMillis = source.loadedAt - requestedAt;
       source.error = null;
     } catch (error) {
       if (round.signal.aborted) return;
