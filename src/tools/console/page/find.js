@@ -2,15 +2,23 @@
 
 import { address, counted, fill, h, keepFocus, named, navigate, notices, number, report, time } from "./dom.js";
 import { api } from "./load.js";
+import { matchCell, matchLocator } from "./search.js";
 import { table } from "./table.js";
 
 /** The maximum number of hits to show. The oldest hits are kept. */
 const MOST = 200;
+/** The maximum number of groups to name in a cell. */
+const MOST_GROUPS = 5;
 
 const PERIODS = { "": "All records", 3600: "The last hour", 86400: "The last day", 604800: "The last week" };
 
 const content = (text) => text ?? h("span", { class: "null" }, "null");
-const groups = (ids) => ids.map((id, index) => [index ? ", " : "", h("a", { href: named("#/groups", id) }, id)]);
+
+/** Links to the first few groups. `count` includes the groups that the server omitted. */
+function groups(ids, count = ids.length) {
+  const links = ids.slice(0, MOST_GROUPS).map((id, index) => [index ? ", " : "", h("a", { href: named("#/groups", id) }, id)]);
+  return [links, count > links.length && ` and ${number(count - links.length)} more`];
+}
 
 function offset(hit) {
   const parameters = { partition: hit.partition, start: "offset", at: hit.offset, record: `${hit.partition}:${hit.offset}` };
@@ -52,11 +60,11 @@ export function showFind(place, { parameters, signal }) {
       { head: "Topic", kind: "name", cell: (hit) => h("span", null, hit.topic) },
       { head: "Partition", kind: "number", cell: (hit) => number(hit.partition) },
       { head: "Offset", kind: "number", cell: offset },
-      { head: "Key", kind: "key", cell: (hit) => content(hit.key) },
-      { head: "Value", kind: "data", cell: (hit) => content(hit.value) },
+      { head: "Key", kind: "key", cell: (hit) => matchCell(hit, "key", content(hit.key)) },
+      { head: "Value", kind: "data preview", cell: (hit) => matchCell(hit, "value", content(hit.value)) },
       { head: "Transaction", cell: transaction },
-      { head: "Committed by", cell: (hit) => groups(hit.committed_by), title: "The groups that are past this record" },
-      { head: "Waiting for", cell: (hit) => groups(hit.waiting_for), title: "The other groups that read this topic" },
+      { head: "Committed by", kind: "groups", cell: (hit) => groups(hit.committed_by, hit.committed_count), title: "The groups that are past this record" },
+      { head: "Waiting for", kind: "groups", cell: (hit) => groups(hit.waiting_for, hit.waiting_count), title: "The other groups that read this topic" },
     ],
   });
   place.replaceChildren(h("h1", null, "Find a record"), form(parameters), bar, skipped, state, list.element);
@@ -65,6 +73,7 @@ export function showFind(place, { parameters, signal }) {
     const since = parameters.period ? Date.now() - 1000 * parameters.period : null;
     const notes = new Set();
     let [hits, next, hasMore] = [[], null, false];
+    const locateMatches = matchLocator(parameters.text, { signal, show: () => list.show(hits) });
     status.textContent = "Searching";
     bar.append(stop);
     do {
@@ -75,6 +84,7 @@ export function showFind(place, { parameters, signal }) {
       next = found.next;
       found.unreadable.forEach((topic) => notes.add(`the console may not read topic ${topic}`));
       found.notes.forEach((note) => notes.add(note));
+      locateMatches(hits);
       list.show(hits);
       const count = hasMore ? `The oldest ${number(MOST)} matches` : counted(hits.length, "match", "matches");
       const topics = `${next ? `${number(found.searched_topics)} of ` : ""}${counted(found.topics, "topic")}`;

@@ -8,6 +8,8 @@ const CHILDREN = 200;
 const BYTE_ROWS = 64;
 /** JSON values smaller than this many bytes start fully expanded. */
 const SMALL = 4000;
+/** The size in bytes of the largest value that the server decodes with its schema. */
+const MOST_DECODED = 1 << 20;
 
 /** Why a `read_committed` consumer does not receive a record. */
 const HIDDEN = {
@@ -91,6 +93,19 @@ function dump(bytes) {
 /** Returns whether a string contains control characters, which suggests binary data such as an encoded number. */
 export const isBinary = (text) => /[\0-\x08\x0e-\x1f]/.test(text);
 
+/** Returns whether data begins like a schema registry payload: a zero byte, then a 4-byte schema ID other than 0. */
+export function hasSchemaId({ text, base64 }) {
+  return /^\0(?!\0{4}).{4}/s.test(text ?? atob(base64.slice(0, 8)));
+}
+
+/** Explains why a record's value is shown as bytes although it seems to have a schema. Returns null otherwise. */
+export function decodingProblem({ value, schema, problem }) {
+  if (problem) return problem;
+  if (schema || value === null || !hasSchemaId(value)) return null;
+  if (value.size > MOST_DECODED) return "Values larger than 1 MiB are not decoded.";
+  return "To decode Avro and Protobuf, start the console with --schema-registry URL.";
+}
+
 /** Fetches the raw bytes of a key or value that was decoded to JSON, and renders them as a hex dump. */
 function loaded({ path, parameters }) {
   const place = h("div");
@@ -155,7 +170,8 @@ export async function showRecord(pane, { topic, place, close, signal }) {
     // The user may have selected another record while this one was loading.
     if (!head.isConnected) return;
     const key = record.key !== null && content("Key", record.key, file("key"), record.key_schema);
-    const problem = record.problem && h("p", { class: "status" }, `Shown without its schema. ${record.problem}`);
+    const reason = decodingProblem(record);
+    const problem = reason && h("p", { class: "status" }, `Shown without its schema. ${reason}`);
     const value = content("Value", record.value, file("value"), record.schema);
     const when = h("p", { class: "facts" }, time(record.timestamp));
     const hidden = notices([HIDDEN[record.transaction]].filter(Boolean));

@@ -4,7 +4,7 @@ import { outcome } from "./action.js";
 import { address, fill, h, keepFocus, named, navigate, notices, number, report, time } from "./dom.js";
 import { download, rangesOf } from "./export.js";
 import { isBinary, showRecord } from "./record.js";
-import { Page, Tail, placeOf } from "./search.js";
+import { Page, Tail, matchCell, matchLocator, placeOf } from "./search.js";
 import { column, table } from "./table.js";
 import { heading } from "./topics.js";
 
@@ -14,6 +14,11 @@ const STARTS = {
   offset: "From an offset",
   time: "From a time",
 };
+
+/** The latest time that the form can show. */
+const LATEST_TIME = Date.UTC(9999, 11, 30);
+
+const PAUSE_LOST = "The paused list is no longer available. These are the newest records, and Export saves all matching records.";
 
 /** Renders a one-line preview of a key or value. */
 function preview(data) {
@@ -32,8 +37,14 @@ function localTime(millis) {
   return new Date(moment - moment.getTimezoneOffset() * 60_000).toISOString().slice(0, 19);
 }
 
+/** Rewrites a number such as `1e3` as the API expects it. Nothing precedes 0, not even a time before 1970. */
+function position(text) {
+  const value = Number(text || NaN);
+  return Number.isNaN(value) ? text : Math.min(Math.max(Math.ceil(value), 0), Number.MAX_SAFE_INTEGER);
+}
+
 /** Returns the parameters that the form edits, in a fixed order. */
-const searchOf = ({ start, at, partition, key, text }) => ({ start, at, partition, key, text });
+const searchOf = ({ start, at, partition, key, text }) => ({ start, at: position(at), partition, key, text });
 const isSame = (one, other) => address("", one) === address("", other);
 
 /** Creates the search form. `read` returns what it contains now, and `show` fills it in. */
@@ -47,7 +58,7 @@ function searchForm(onsubmit, ...extra) {
     time: input("Time", "datetime-local", { step: 1, required: true }),
   };
   const filters = {
-    partition: input("Partition", "number", { min: 0, class: "short" }),
+    partition: input("Partition", "number", { min: 0, max: 2 ** 31 - 1, class: "short" }),
     key: input("Key"),
     text: input("Text in key, value or headers", "search"),
   };
@@ -58,14 +69,15 @@ function searchForm(onsubmit, ...extra) {
     for (const [name, field] of Object.entries(positions)) field.hidden = field.disabled = name !== start.value;
   }
   function read() {
-    const position = positions[start.value]?.value;
-    const at = start.value === "time" ? new Date(position).getTime() : position;
-    return { start: start.value, at, partition: filters.partition.value, key: filters.key.value, text: filters.text.value };
+    const typed = positions[start.value]?.value;
+    const at = start.value === "time" ? new Date(typed).getTime() : typed;
+    const partition = position(filters.partition.value);
+    return searchOf({ start: start.value, at, partition, key: filters.key.value, text: filters.text.value });
   }
   function show(search) {
     start.value = search.start in STARTS ? search.start : "";
     positions.offset.value = search.start === "offset" ? (search.at ?? "") : "";
-    positions.time.value = search.start === "time" && Number(search.at) >= 0 ? localTime(search.at) : "";
+    positions.time.value = search.start === "time" && search.at <= LATEST_TIME ? localTime(search.at) : "";
     for (const [name, field] of Object.entries(filters)) field.value = search[name] ?? "";
     offerPosition();
   }
@@ -73,10 +85,11 @@ function searchForm(onsubmit, ...extra) {
 }
 
 /** Explains an empty list. */
-function emptiness(results) {
+function emptiness(results, isLaterPage) {
   if (results instanceof Tail) return "Waiting for records.";
   if (!results.isDone) return null;
   if (results.found.left || results.warnings.length) return "Nothing was found in the records that were read.";
+  if (isLaterPage) return results.isFiltered ? "No further record matches." : "There are no further records.";
   return results.isFiltered ? "No record matches." : "There are no records here. New ones appear with Live switched on.";
 }
 
@@ -86,6 +99,7 @@ export function showRecords(place, { name, parameters, signal }) {
   /** The `Page` or `Tail` in the list, and what ends its reading. */
   let results = null;
   let reading = new AbortController();
+  let locateMatches;
   /** Whether the next change of the URL comes from Search, which reads again even if the search is unchanged. */
   let isSubmitted = false;
   signal.addEventListener("abort", () => reading.abort());
@@ -97,13 +111,14 @@ export function showRecords(place, { name, parameters, signal }) {
   const list = table({
     label: "Records",
     id: placeOf,
+    hasOwnLayout: true,
     attributes: (record) => ({ "aria-current": placeOf(record) === current.record ? "true" : null }),
     columns: [
       column("Time", (record) => time(record.timestamp), "time"),
       column("Partition", (record) => number(record.partition), "number"),
       column("Offset", link, "number"),
-      column("Key", (record) => preview(record.key), "key"),
-      column("Value", (record) => preview(record.value), "data"),
+      column("Key", (record) => matchCell(record, "key", preview(record.key)), "key"),
+      column("Value", (record) => matchCell(record, "value", preview(record.value)), "data preview"),
     ],
   });
   const pane = h("aside", { "aria-label": "Record", tabindex: -1, hidden: true });
@@ -156,22 +171,27 @@ export function showRecords(place, { name, parameters, signal }) {
   /** Returns whether an export contains the listed records of a tail, rather than all matches of the form's search. */
   const exportsList = () => results instanceof Tail && isSame(form.read(), searchOf(current));
 
+  /** Returns whether an export begins at the page on screen, rather than at the start of an oldest-first search. */
+  const exportsFromPage = () => Boolean(current.start && results.beginning) && isSame(form.read(), searchOf(current));
+
   function exportParameters(format) {
-    const listed = exportsList() ? { ranges: rangesOf(results.records), topic_id: results.topicId } : {};
-    return { ...form.read(), ...listed, format, decoded: "true" };
+    const listed = exportsList() && { ranges: rangesOf(results.records), topic_id: results.topicId };
+    const onwards = exportsFromPage() && { next: results.beginning, topic_id: results.found.topic_id };
+    return { ...form.read(), ...listed, ...onwards, format, decoded: "true" };
   }
 
   function showExport() {
-    exportLabel.textContent = exportsList() ? `Export these ${number(results.records.length)}` : "Export";
+    if (exportsList()) exportLabel.textContent = `Export these ${number(results.records.length)}`;
+    else exportLabel.textContent = exportsFromPage() ? "Export from this page" : "Export";
     for (const link of exportLinks) link.href = address(`api/${named("topics", name, "/export")}`, exportParameters(link.dataset.action));
   }
 
   function save(event, format) {
     event.preventDefault();
     if (!form.element.reportValidity()) return;
-    const isEmpty = exportsList() && !results.records.length;
+    const listedCount = exportsList() ? results.records.length : null;
     const parameters = exportParameters(format);
-    const work = (showProgress) => (isEmpty ? "The list is empty." : download(name, parameters, showProgress));
+    const work = (showProgress) => (listedCount === 0 ? "The list is empty." : download(name, parameters, listedCount, showProgress));
     exportOutcome.run(address("", parameters), work);
     if (!isSame(form.read(), searchOf(current))) form.element.requestSubmit();
   }
@@ -181,11 +201,13 @@ export function showRecords(place, { name, parameters, signal }) {
   }
 
   function showResults() {
-    const empty = results.records.length ? null : emptiness(results);
+    const empty = results.records.length ? null : emptiness(results, Boolean(current.next));
+    const isPauseLost = current.live === "paused" && results instanceof Page;
+    locateMatches(results.records);
     list.show(results.records);
     list.element.classList.remove("loading");
     fill(summary, results.summary);
-    fill(state, notices(results.warnings), empty && h("p", { class: "empty" }, empty));
+    fill(state, isPauseLost && notices([PAUSE_LOST]), notices(results.warnings), empty && h("p", { class: "empty" }, empty));
     showExport();
   }
 
@@ -234,7 +256,9 @@ export function showRecords(place, { name, parameters, signal }) {
     reading.abort();
     reading = new AbortController();
     live.checked = current.live === "true";
+    locateMatches = matchLocator(search.text, { topic: name, signal: reading.signal, show: () => list.show(results.records) });
     if (isSameTail && !live.checked) {
+      locateMatches(results.records);
       showMode("quiet", "Paused");
       return fill(state, notices(results.warnings));
     }
