@@ -1,5 +1,6 @@
 //! `/api/cluster`: the cluster summary and health counts shown in the header of every view.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -7,6 +8,7 @@ use axum::Json;
 use axum::extract::State;
 use serde::Serialize;
 use strandline_admin::health;
+use strandline_admin::jobs::StreamingJobDescription;
 use strandline_common::ids::NodeId;
 use strandline_network::metadata::CachedTopicMetadata;
 
@@ -95,14 +97,17 @@ pub(super) async fn get(State(console): State<Arc<Console>>) -> Result<Json<Summ
         can_change: console.options.can_change,
     };
 
-    topics.iter().for_each(|topic| summary.count(topic));
+    let job_topics: HashSet<String> = jobs.iter().flat_map(StreamingJobDescription::internal_topics).collect();
+    for topic in &topics {
+        summary.count(topic, &job_topics);
+    }
     Ok(Json(summary))
 }
 
 impl Summary {
     /// Adds a topic to the summary. Internal topics are excluded from the totals, but their unhealthy partitions count.
-    fn count(&mut self, topic: &CachedTopicMetadata) {
-        if !topic.internal {
+    fn count(&mut self, topic: &CachedTopicMetadata, job_topics: &HashSet<String>) {
+        if !topic.internal && !job_topics.contains(&*topic.name) {
             self.topics += 1;
             self.partitions += topic.partitions.len();
         }

@@ -45,7 +45,7 @@ pub(super) struct GroupRow {
     id: String,
     /// `Stable`, `Empty`, ...
     state: String,
-    /// `Running` or `Stopped` if the group belongs to a pipeline.
+    /// `Running`, `Stopped`, `Failed` or `Lost` if the group belongs to a pipeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pipeline: Option<&'static str>,
     /// `Classic`, `Consumer`, ...; empty if the broker does not return it.
@@ -130,7 +130,7 @@ pub(super) async fn list(
 pub(super) struct Group {
     id: String,
     state: String,
-    /// `Running` or `Stopped` if the group belongs to a pipeline.
+    /// `Running`, `Stopped`, `Failed` or `Lost` if the group belongs to a pipeline.
     #[serde(skip_serializing_if = "Option::is_none")]
     pipeline: Option<&'static str>,
     /// The assignor.

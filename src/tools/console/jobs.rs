@@ -75,8 +75,8 @@ pub(super) async fn available(console: &Console) -> Vec<StreamingJobDescription>
     console.admin().list_jobs(None, OPTIONAL_TIMEOUT).await.unwrap_or_default().jobs
 }
 
-/// Returns `Running` or `Stopped` if the group belongs to the job of the same name. The metadata of all topics must
-/// already be loaded.
+/// Returns `Running`, `Stopped`, `Failed` or `Lost` if the group belongs to the job of the same name. The metadata of
+/// all topics must already be loaded.
 pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'static str> {
     let admin = console.admin();
     if !admin.network().view().topics.contains_key(job_names::state_topic(group).as_str()) {
@@ -85,5 +85,10 @@ pub(super) async fn group_state(console: &Console, group: &str) -> Option<&'stat
     let job = admin.list_jobs(Some(&[group.to_owned()]), OPTIONAL_TIMEOUT).await.ok()?.jobs.pop()?;
     let is_legacy = true;
     let is_own = console.with_timeout(admin.is_job_group(group, &job.report.kind, is_legacy)).await.ok()?;
-    is_own.then_some(if job.report.state.is_active() { "Running" } else { "Stopped" })
+    is_own.then_some(match job.report.state {
+        StreamingJobState::Running | StreamingJobState::Waiting | StreamingJobState::Retrying => "Running",
+        StreamingJobState::Stopped => "Stopped",
+        StreamingJobState::Failed => "Failed",
+        StreamingJobState::Lost => "Lost",
+    })
 }

@@ -75,11 +75,11 @@ pub(crate) async fn get(
         return Err(Problem::failed(format!("{name} was deleted and recreated, so these records no longer exist")));
     }
 
-    // An export is not paginated, and runs from the oldest record to the newest.
-    search.next = None;
+    // An export runs from the oldest record to the newest, so only an oldest-first search can begin at a cursor.
     search.back = false;
     if search.start == Start::Newest {
         search.start = Start::Beginning;
+        search.next = None;
     }
     let plan = Plan::new(&console, &topic, &search).await?;
     let ranges = match (&selection.ranges, plan.unavailable.first()) {
