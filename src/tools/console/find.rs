@@ -2,7 +2,7 @@
 //! consumer groups.
 //!
 //! Topics are searched in name order. Each request searches for about a second, and returns the oldest hits along with
-//! a `topic:partition:offset` cursor for the next request.
+//! a `topic:partition:offset` cursor for the next request. Unavailable partitions are skipped, with a note.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,13 +11,15 @@ use axum::Json;
 use axum::extract::State;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use strandline_common::ids::Timestamp;
+use strandline_common::ids::{Timestamp, TopicPartition};
+use strandline_network::metadata::CachedTopicMetadata;
+use strandline_network::offsets::{IsolationLevel, LATEST};
 use strandline_scan::find::{GroupOffsetsByTopic, SearchResult, TopicSearcher};
 use strandline_scan::scan::ScanBound;
 use strandline_scan::{KafkaFetchSource, RecordPosition, ScanError};
 
 use crate::answer::{Params, Problem};
-use crate::{Console, REQUEST_TIMEOUT};
+use crate::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 
 /// The time budget of one request, after which it returns the hits found so far.
 const SEARCH_BUDGET: Duration = Duration::from_secs(1);
@@ -27,6 +29,9 @@ const CONCURRENT_TOPICS: usize = 100;
 const MAX_HITS: usize = 200;
 /// The number of characters to which keys, values and headers are truncated.
 const PREVIEW_CHARS: usize = 300;
+/// The maximum number of unavailable partitions that a note names.
+const MAX_NAMED_PARTITIONS: usize = 10;
+const GROUPS_UNKNOWN: &str = "The groups' offsets could not be read, so Committed by and Waiting for are incomplete.";
 
 #[derive(Debug, Deserialize)]
 pub(super) struct Search {
@@ -47,20 +52,19 @@ pub(super) async fn get(
     let (first_topic, resume) = search.next.as_deref().map_or(Ok(("", RecordPosition::default())), parse)?;
 
     let topics = console.with_timeout(console.admin().list_topics()).await?;
-    let names: Vec<Arc<str>> =
-        topics.iter().map(|topic| topic.name.clone()).filter(|name| **name >= *first_topic).collect();
+    let remaining: Vec<_> = topics.iter().filter(|topic| *topic.name >= *first_topic).cloned().collect();
     // The position does not apply if its topic has been deleted since.
-    let resume = names.first().filter(|name| ***name == *first_topic).map(|_| resume);
+    let resume = remaining.first().filter(|topic| *topic.name == *first_topic).map(|_| resume);
 
     let task_console = console.clone();
     let start = search.since.map_or(ScanBound::Earliest, ScanBound::Time);
-    let reading = tokio::task::spawn_blocking(move || read(&task_console, finder, &names, &start, resume));
-    let (found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
+    let reading = tokio::task::spawn_blocking(move || read(&task_console, finder, &remaining, &start, resume));
+    let (mut found, next) = reading.await.map_err(|_| Problem::failed("the search failed"))??;
 
     let groups = if found.hits.is_empty() {
         GroupOffsetsByTopic::default()
     } else {
-        console.with_timeout(GroupOffsetsByTopic::from_cluster(console.admin())).await?
+        look_up_groups(&console, &mut found.notes).await
     };
 
     let truncate = |text: &String| text.chars().take(PREVIEW_CHARS).collect::<String>();
@@ -95,6 +99,53 @@ pub(super) async fn get(
     })))
 }
 
+/// Returns the groups' offsets. Hits are useful without them, so a failure only adds a note.
+async fn look_up_groups(console: &Console, notes: &mut Vec<String>) -> GroupOffsetsByTopic {
+    let lookup = console.with_timeout(GroupOffsetsByTopic::from_cluster(console.admin())).await;
+    lookup.unwrap_or_else(|_| {
+        notes.push(GROUPS_UNKNOWN.to_owned());
+        GroupOffsetsByTopic::default()
+    })
+}
+
+/// Returns a source for each topic's available partitions, and adds a note about the other partitions.
+async fn available_sources(
+    console: &Console,
+    topics: &[Arc<CachedTopicMetadata>],
+    notes: &mut Vec<String>,
+) -> Vec<KafkaFetchSource> {
+    // Metadata may name a dead broker as the leader, so a partition is available only if its leader answers.
+    let mut queries = Vec::new();
+    for topic in topics {
+        let with_leader = (0..).zip(&topic.partitions).filter(|(_, partition)| partition.leader.is_some());
+        queries.extend(with_leader.map(|(index, _)| (TopicPartition::new(&*topic.name, index), LATEST)));
+    }
+    let admin = console.admin();
+    let ends = admin.list_offsets_best_effort(&queries, IsolationLevel::ReadUncommitted, OPTIONAL_TIMEOUT).await;
+
+    let mut sources = Vec::new();
+    let mut skipped_names = Vec::new();
+    for topic in topics {
+        let mut skipped: Vec<i32> = (0..).zip(&topic.partitions).map(|(index, _)| index).collect();
+        skipped.retain(|index| !ends.contains_key(&TopicPartition::new(&*topic.name, *index)));
+        skipped_names.extend(skipped.iter().map(|index| format!("{}-{index}", topic.name)));
+        if skipped.len() < topic.partitions.len() {
+            let source = KafkaFetchSource::new(admin.network().clone(), &topic.name, REQUEST_TIMEOUT);
+            sources.push(source.without_partitions(skipped));
+        }
+    }
+
+    if !skipped_names.is_empty() {
+        let more = if skipped_names.len() > MAX_NAMED_PARTITIONS { " and others" } else { "" };
+        skipped_names.truncate(MAX_NAMED_PARTITIONS);
+        notes.push(format!(
+            "No leader answers for {}{more}, whose records were not searched.",
+            skipped_names.join(", ")
+        ));
+    }
+    sources
+}
+
 /// The hits of one response, and the position at which the search resumes.
 type Page = (SearchResult, Option<(Arc<str>, RecordPosition)>);
 
@@ -102,38 +153,49 @@ type Page = (SearchResult, Option<(Arc<str>, RecordPosition)>);
 fn read(
     console: &Console,
     mut finder: TopicSearcher,
-    topics: &[Arc<str>],
+    topics: &[Arc<CachedTopicMetadata>],
     start: &ScanBound,
     mut resume: Option<RecordPosition>,
 ) -> Result<Page, ScanError> {
     let network = console.admin().network();
     let catalog = console.catalog();
     let clock = &network.connector().clock;
-    let deadline = clock.monotonic() + SEARCH_BUDGET;
+    let mut deadline = clock.monotonic() + SEARCH_BUDGET;
+    let mut notes = Vec::new();
+    let mut next: Option<(Arc<str>, RecordPosition)> = None;
 
-    for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
+    'search: for (index, group) in topics.chunks(CONCURRENT_TOPICS).enumerate() {
         if index > 0 && clock.monotonic() >= deadline {
-            return Ok((finder.finish(), Some((group[0].clone(), RecordPosition::default()))));
+            next = Some((group[0].name.clone(), RecordPosition::default()));
+            break;
         }
 
-        let sources =
-            group.iter().map(|topic| Arc::new(KafkaFetchSource::new(network.clone(), topic, REQUEST_TIMEOUT)));
+        let sources = network.connector().runtime.block_on(available_sources(console, group, &mut notes));
+        if index == 0 {
+            // Waiting for a dead leader must not use up the budget of every request.
+            deadline = clock.monotonic() + SEARCH_BUDGET;
+        }
+
+        let sources = sources.into_iter().map(Arc::new);
         let searches = sources.map(|source| (source as _, catalog.clone(), [start.clone(), ScanBound::Latest]));
         finder.add_all(searches.collect())?;
         if let Some(RecordPosition { partition, offset }) = resume.take() {
-            finder.skip_to(&group[0], partition, offset);
+            finder.skip_to(&group[0].name, partition, offset);
         }
 
         while finder.step()? {
             if let Some((topic, position)) = finder.position()
                 && clock.monotonic() >= deadline
             {
-                let next = (topic.into(), position);
-                return Ok((finder.finish(), Some(next)));
+                next = Some((topic.into(), position));
+                break 'search;
             }
         }
     }
-    Ok((finder.finish(), None))
+
+    let mut found = finder.finish();
+    found.notes.append(&mut notes);
+    Ok((found, next))
 }
 
 fn parse(next: &str) -> Result<(&str, RecordPosition), Problem> {

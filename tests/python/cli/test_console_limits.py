@@ -11,6 +11,7 @@ from selenium import webdriver
 
 import strandline as sl
 from support.browser import Page, running_browser
+from support.polling import settled
 
 
 @pytest.fixture(scope="module")
@@ -60,3 +61,29 @@ def test_header_counts_listed_topics_and_groups_show_a_failed_job(browser: webdr
         page.click("Topics")
         page.see_column("Topics", 0, ["orders", "out"])
         page.see("1 broker, 2 topics")
+
+
+def find(url: str, text: str) -> tuple[list[dict[str, Any]], str]:
+    """Follow a search to its end, and return its hits and notes."""
+    responses = [get(f"{url}api/find?text={text}")]
+    while cursor := responses[-1]["next"]:
+        responses.append(get(f"{url}api/find?text={text}&next={cursor}"))
+    hits = [hit for response in responses for hit in response["hits"]]
+    return hits, " ".join(note for response in responses for note in response["notes"])
+
+
+def test_find_skips_a_partition_without_a_leader() -> None:
+    with sl.Cluster(brokers=3) as cluster, cluster.console() as console:
+        topic = cluster.create_topic("orders", num_partitions=3, replication_factor=1)
+        with cluster.producer() as producer:
+            for partition in range(3):
+                producer.send("orders", "needle", partition=partition)
+        leader = topic.describe().partitions[1].leader
+        assert leader is not None
+        cluster.brokers[leader].stop()
+
+        def is_complete(result: tuple[list[dict[str, Any]], str]) -> bool:
+            return sorted(hit["partition"] for hit in result[0]) == [0, 2]
+
+        _, notes = settled("the other partitions' hits", lambda: find(console.url, "needle"), is_complete)
+        assert "No leader answers for orders-1," in notes

@@ -52,6 +52,8 @@ pub struct KafkaFetchSource {
     stop: Shutdown,
     shared: Arc<Mutex<SharedReadState>>,
     prefetched: Option<Arc<PrefetchedOffsets>>,
+    /// The partitions that the source omits.
+    skipped_partitions: Vec<i32>,
 }
 
 impl fmt::Debug for KafkaFetchSource {
@@ -72,6 +74,7 @@ impl KafkaFetchSource {
             stop: Shutdown::new(),
             shared: Arc::default(),
             prefetched: None,
+            skipped_partitions: Vec::new(),
         }
     }
 
@@ -79,6 +82,11 @@ impl KafkaFetchSource {
     pub fn with_id(self, topic_id: Uuid) -> KafkaFetchSource {
         let known = if topic_id.is_zero() { OnceLock::new() } else { OnceLock::from(topic_id) };
         KafkaFetchSource { topic_id: Arc::new(known), ..self }
+    }
+
+    /// Omits these partitions, for example because they have no leader.
+    pub fn without_partitions(self, skipped_partitions: Vec<i32>) -> KafkaFetchSource {
+        KafkaFetchSource { skipped_partitions, ..self }
     }
 
     /// Makes the source's calls fail immediately once `stop` is signaled.

@@ -58,7 +58,8 @@ impl KafkaFetchSource {
     }
 
     fn partitions_of(&self, topic: &CachedTopicMetadata) -> Vec<TopicPartition> {
-        (0..topic.partitions.len() as i32).map(|partition| self.topic_partition(partition)).collect()
+        let indexes = (0..topic.partitions.len() as i32).filter(|index| !self.skipped_partitions.contains(index));
+        indexes.map(|partition| self.topic_partition(partition)).collect()
     }
 
     pub(super) async fn lookup_offsets(
