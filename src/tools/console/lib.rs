@@ -71,6 +71,8 @@ pub use server::{ConsoleServer, serve};
 
 /// The timeout for requests to the cluster.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout for one schema registry server.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(4);
 /// The shorter timeout for optional values, such as sizes.
 const OPTIONAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -97,7 +99,9 @@ struct Console {
 }
 
 impl Console {
-    fn new(admin: Admin, options: Options) -> Arc<Console> {
+    fn new(admin: Admin, mut options: Options) -> Arc<Console> {
+        // A search blocks on the registry, whose own timeout is longer than the page waits.
+        options.registry = options.registry.map(|registry| Arc::new(registry.with_timeout(REGISTRY_TIMEOUT)));
         Arc::new(Console { admin, options, is_quorum_hidden: AtomicBool::new(false) })
     }
 

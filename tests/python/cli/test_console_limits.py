@@ -1,6 +1,7 @@
 """Tests of the web console's API: what it counts, and how it copes with outages and abandoned groups."""
 
 import json
+import socket
 from collections.abc import Iterator
 from typing import Any
 from urllib.request import urlopen
@@ -87,3 +88,14 @@ def test_find_skips_a_partition_without_a_leader() -> None:
 
         _, notes = settled("the other partitions' hits", lambda: find(console.url, "needle"), is_complete)
         assert "No leader answers for orders-1," in notes
+
+
+def test_find_searches_raw_bytes_while_the_registry_hangs() -> None:
+    # The socket accepts connections, but never answers.
+    with sl.Cluster() as cluster, socket.create_server(("127.0.0.1", 0)) as registry:
+        cluster.producer().send("orders", b"\0\0\0\0\x01needle").result()
+        url = f"http://127.0.0.1:{registry.getsockname()[1]}"
+        with sl.connect(cluster.bootstrap_servers, schema_registry={"url": url}) as client, client.console() as console:
+            hits, notes = find(console.url, "needle")
+        assert [hit["topic"] for hit in hits] == ["orders"]
+        assert "no response within 4s" in notes

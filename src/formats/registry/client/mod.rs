@@ -12,6 +12,7 @@ pub mod settings;
 use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -169,6 +170,24 @@ impl RegistryClient {
             transport,
             http,
             clock,
+            cached_schemas: Mutex::default(),
+            registered_ids: Mutex::default(),
+        }
+    }
+
+    /// Returns a client of the same registry that waits at most `timeout` for a server, and does not retry after that.
+    pub fn with_timeout(&self, timeout: Duration) -> RegistryClient {
+        let mut settings = self.settings.clone();
+        settings.timeout = settings.timeout.min(timeout);
+        settings.retries.budget = settings.retries.budget.min(timeout);
+        settings.retries.max_backoff = settings.retries.max_backoff.min(timeout);
+
+        let http = HttpClient::new(self.transport.clone(), settings.tls.clone(), settings.proxy.clone());
+        RegistryClient {
+            settings,
+            transport: self.transport.clone(),
+            http,
+            clock: self.clock.clone(),
             cached_schemas: Mutex::default(),
             registered_ids: Mutex::default(),
         }
