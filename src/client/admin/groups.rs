@@ -11,7 +11,7 @@ use strandline_network::offsets::{self, CommittedOffset, ConsumerGroupMetadata, 
 use strandline_protocol::embedded::read_assignment;
 use strandline_protocol::messages::delete_groups::DeleteGroupsRequest;
 use strandline_protocol::messages::describe_groups::DescribeGroupsRequest;
-use strandline_protocol::messages::list_groups::ListGroupsRequest;
+use strandline_protocol::messages::list_groups::{ListGroupsRequest, ListedGroup};
 use strandline_protocol::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic,
 };
@@ -33,6 +33,15 @@ pub struct GroupListing {
 }
 
 impl GroupListing {
+    fn new(group: &ListedGroup) -> GroupListing {
+        GroupListing {
+            id: group.group_id.to_string(),
+            protocol_type: group.protocol_type.to_string(),
+            state: group.group_state.to_string(),
+            group_type: group.group_type.to_string(),
+        }
+    }
+
     /// Returns whether this is a share group, which has start offsets instead of committed offsets.
     pub fn is_share_group(&self) -> bool {
         self.group_type.eq_ignore_ascii_case("share") || self.protocol_type == super::share_groups::SHARE
@@ -94,15 +103,36 @@ impl Admin {
         self.list_matching_groups(Some(min_idle)).await
     }
 
-    async fn list_matching_groups(&self, min_idle: Option<Duration>) -> Result<Vec<GroupListing>> {
-        let request = &ListGroupsRequest { includes_idle_time: min_idle.is_some(), ..Default::default() };
+    /// Returns all groups, sorted by id, with how long each has been idle. The time is zero if a group is not idle, or
+    /// the broker does not report it.
+    ///
+    /// # Errors
+    /// As for [`Admin::list_groups`].
+    pub async fn list_groups_with_idle_times(&self) -> Result<Vec<(GroupListing, Duration)>> {
+        let includes_idle_time = true;
+        let mut groups = Vec::new();
+        for group in self.request_groups(includes_idle_time).await? {
+            let idle_time = Duration::from_millis(u64::try_from(group.idle_ms).unwrap_or(0));
+            groups.push((GroupListing::new(&group), idle_time));
+        }
+        groups.sort();
+        // Two brokers may list a group while its coordinator is moving.
+        groups.dedup_by(|(left, _), (right, _)| left.id == right.id);
+        Ok(groups)
+    }
+
+    async fn request_groups(&self, includes_idle_time: bool) -> Result<Vec<ListedGroup>> {
+        let request = &ListGroupsRequest { includes_idle_time, ..Default::default() };
         let listed = self.collect_from_all_brokers(|node| async move {
             let response = self.network.call(node, request).await?;
             let context = || format!("groups of broker {node}");
             item_result(ApiKey::ListGroups, response.error_code, None, context, response.groups)
         });
+        listed.await
+    }
 
-        let mut listed = listed.await?;
+    async fn list_matching_groups(&self, min_idle: Option<Duration>) -> Result<Vec<GroupListing>> {
+        let mut listed = self.request_groups(min_idle.is_some()).await?;
         if let Some(min_idle) = min_idle {
             if listed.iter().any(|group| group.idle_ms < 0) {
                 return Err(ClientError::invalid(
@@ -113,13 +143,7 @@ impl Admin {
             listed.retain(|group| group.idle_ms > 0 && Duration::from_millis(group.idle_ms.unsigned_abs()) >= min_idle);
         }
 
-        let groups = listed.into_iter().map(|group| GroupListing {
-            id: group.group_id.to_string(),
-            protocol_type: group.protocol_type.to_string(),
-            state: group.group_state.to_string(),
-            group_type: group.group_type.to_string(),
-        });
-        let mut groups: Vec<_> = groups.collect();
+        let mut groups: Vec<_> = listed.iter().map(GroupListing::new).collect();
         groups.sort();
         // Two brokers may list a group while its coordinator is moving.
         groups.dedup();

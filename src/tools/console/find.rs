@@ -19,6 +19,7 @@ use strandline_scan::scan::ScanBound;
 use strandline_scan::{KafkaFetchSource, RecordPosition, ScanError};
 
 use crate::answer::{Params, Problem};
+use crate::groups::GroupsByActivity;
 use crate::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 
 /// The time budget of one request, after which it returns the hits found so far.
@@ -31,6 +32,8 @@ const MAX_HITS: usize = 200;
 const PREVIEW_CHARS: usize = 300;
 /// The maximum number of unavailable partitions that a note names.
 const MAX_NAMED_PARTITIONS: usize = 10;
+/// The maximum number of groups in each list of a hit.
+const MAX_NAMED_GROUPS: usize = 20;
 const GROUPS_UNKNOWN: &str = "The groups' offsets could not be read, so Committed by and Waiting for are incomplete.";
 
 #[derive(Debug, Deserialize)]
@@ -81,8 +84,10 @@ pub(super) async fn get(
             "value": hit.value.as_ref().map(truncate),
             "headers": headers,
             "transaction": hit.transaction,
-            "committed_by": committed_by,
-            "waiting_for": waiting_for,
+            "committed_by": committed_by.iter().take(MAX_NAMED_GROUPS).collect::<Vec<_>>(),
+            "committed_count": committed_by.len(),
+            "waiting_for": waiting_for.iter().take(MAX_NAMED_GROUPS).collect::<Vec<_>>(),
+            "waiting_count": waiting_for.len(),
         })
     });
 
@@ -101,7 +106,17 @@ pub(super) async fn get(
 
 /// Returns the groups' offsets. Hits are useful without them, so a failure only adds a note.
 async fn look_up_groups(console: &Console, notes: &mut Vec<String>) -> GroupOffsetsByTopic {
-    let lookup = console.with_timeout(GroupOffsetsByTopic::from_cluster(console.admin())).await;
+    let Ok(groups) = console.with_timeout(console.admin().list_groups_with_idle_times()).await else {
+        notes.push(GROUPS_UNKNOWN.to_owned());
+        return GroupOffsetsByTopic::default();
+    };
+    let GroupsByActivity { recent, dormant } = GroupsByActivity::new(groups);
+    if !dormant.is_empty() {
+        notes.push(format!("Committed by and Waiting for omit the {} longest idle groups.", dormant.len()));
+    }
+
+    let ids: Vec<String> = recent.into_iter().map(|group| group.id).collect();
+    let lookup = console.with_timeout(GroupOffsetsByTopic::from_groups(console.admin(), ids)).await;
     lookup.unwrap_or_else(|_| {
         notes.push(GROUPS_UNKNOWN.to_owned());
         GroupOffsetsByTopic::default()

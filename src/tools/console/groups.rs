@@ -3,12 +3,14 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
+use strandline_admin::groups::GroupListing;
 use strandline_admin::share_groups::SharePartitionBacklog;
 use strandline_common::ids::Offset;
 use strandline_network::metadata::CachedTopicMetadata;
@@ -21,6 +23,8 @@ use super::{Console, REQUEST_TIMEOUT};
 
 /// The number of groups to describe concurrently.
 const CONCURRENCY: usize = 64;
+/// The maximum number of idle groups whose offsets are read to sort by lag, or to annotate search hits.
+const MAX_IDLE_GROUPS: usize = 500;
 
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Selection {
@@ -74,18 +78,57 @@ pub(super) async fn list(
     Params(page): Params<Page>,
 ) -> Result<Json<Groups>, Problem> {
     let topics = all_topics(&console).await?;
-    let mut groups = console.with_timeout(console.admin().list_groups()).await?;
+    let mut groups = console.with_timeout(console.admin().list_groups_with_idle_times()).await?;
     if let Some(search) = selection.search.map(|search| search.to_lowercase()) {
-        groups.retain(|group| group.id.to_lowercase().contains(&search));
+        groups.retain(|(group, _)| group.id.to_lowercase().contains(&search));
     }
     let total = groups.len();
-    // Sorting by lag requires the lag of every group. Otherwise, only one page is measured.
-    if !selection.by_lag {
-        groups = page.slice(groups);
+
+    let mut notes = Vec::new();
+    let offsets_topic = topics.iter().find(|topic| *topic.name == *OFFSETS_TOPIC);
+    if offsets_topic.is_some_and(|topic| topic.partitions.iter().any(|partition| partition.leader.is_none())) {
+        notes.push(format!("Groups may be missing, because a partition of {OFFSETS_TOPIC} has no leader."));
     }
 
-    let progress = describe_all(&console, groups.iter().map(|group| group.id.clone()).collect(), &topics).await;
-    let lags = Lags::count(&console, &Vec::from_iter(progress.values())).await;
+    let mut rows = if selection.by_lag {
+        // Sorting requires the lag of every sorted group. The dormant groups are measured only on their own pages.
+        let GroupsByActivity { recent, dormant } = GroupsByActivity::new(groups);
+        let mut sorted = measure(&console, recent, &topics).await;
+        sorted.sort_by_key(|row| Reverse(row.lag));
+        if sorted.iter().any(|row| row.lag.is_none() && row.is_partial) {
+            notes.push("Groups whose lag is unknown are listed last.".to_owned());
+        }
+        if !dormant.is_empty() {
+            notes.push(format!("The {} longest idle groups are not sorted by lag, and come last.", dormant.len()));
+        }
+
+        let sorted_count = sorted.len();
+        let indexes: Vec<usize> = page.slice((0..total).collect());
+        let dormant_on_page: Vec<GroupListing> =
+            indexes.into_iter().filter_map(|index| dormant.get(index.checked_sub(sorted_count)?).cloned()).collect();
+        let mut rows = page.slice(sorted);
+        rows.extend(measure(&console, dormant_on_page, &topics).await);
+        rows
+    } else {
+        let on_page: Vec<GroupListing> = page.slice(groups).into_iter().map(|(group, _)| group).collect();
+        measure(&console, on_page, &topics).await
+    };
+
+    let states = join_all(rows.iter().map(|row| group_state(&console, &row.id))).await;
+    for (row, state) in rows.iter_mut().zip(states) {
+        row.pipeline = state;
+    }
+    Ok(Json(Groups { total, rows, notes }))
+}
+
+/// Returns a row for each group, with its members and lag.
+async fn measure(console: &Console, groups: Vec<GroupListing>, topics: &[Arc<CachedTopicMetadata>]) -> Vec<GroupRow> {
+    if groups.is_empty() {
+        return Vec::new();
+    }
+    let progress = describe_all(console, groups.iter().map(|group| group.id.clone()).collect(), topics).await;
+    let lags = Lags::count(console, &Vec::from_iter(progress.values())).await;
+
     let mut rows = Vec::new();
     for group in groups {
         let progress = progress.get(&group.id);
@@ -105,25 +148,29 @@ pub(super) async fn list(
             is_partial: lag.is_partial,
         });
     }
+    rows
+}
 
-    let mut notes = Vec::new();
-    let offsets_topic = topics.iter().find(|topic| *topic.name == *OFFSETS_TOPIC);
-    if offsets_topic.is_some_and(|topic| topic.partitions.iter().any(|partition| partition.leader.is_none())) {
-        notes.push(format!("Groups may be missing, because a partition of {OFFSETS_TOPIC} has no leader."));
-    }
-    if selection.by_lag {
-        if rows.iter().any(|row| row.lag.is_none() && row.is_partial) {
-            notes.push("Groups whose lag is unknown are listed last.".to_owned());
-        }
-        rows.sort_by_key(|row| Reverse(row.lag));
-        rows = page.slice(rows);
-    }
+/// Groups, split so that the cost of a request does not grow with the number of abandoned groups.
+#[derive(Debug)]
+pub(super) struct GroupsByActivity {
+    /// The active groups, and the [`MAX_IDLE_GROUPS`] most recently active others, sorted by id.
+    pub(super) recent: Vec<GroupListing>,
+    /// The remaining groups, with the longest idle one last.
+    pub(super) dormant: Vec<GroupListing>,
+}
 
-    let states = join_all(rows.iter().map(|row| group_state(&console, &row.id))).await;
-    for (row, state) in rows.iter_mut().zip(states) {
-        row.pipeline = state;
+impl GroupsByActivity {
+    /// Splits groups by their idle times.
+    pub(super) fn new(mut groups: Vec<(GroupListing, Duration)>) -> GroupsByActivity {
+        groups.sort_by_key(|(_, idle_time)| *idle_time);
+        let active_count = groups.partition_point(|(_, idle_time)| idle_time.is_zero());
+
+        let mut recent: Vec<GroupListing> = groups.into_iter().map(|(group, _)| group).collect();
+        let dormant = recent.split_off(recent.len().min(active_count + MAX_IDLE_GROUPS));
+        recent.sort();
+        GroupsByActivity { recent, dormant }
     }
-    Ok(Json(Groups { total, rows, notes }))
 }
 
 #[derive(Debug, Serialize)]

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
@@ -26,6 +27,8 @@ use super::{Console, OPTIONAL_TIMEOUT, REQUEST_TIMEOUT};
 
 /// The number of groups whose offsets are fetched concurrently.
 const CONCURRENCY: usize = 32;
+/// A group that has been idle for this long has no series, as in a broker's metrics.
+const ABANDONED_AFTER: Duration = Duration::from_hours(7 * 24);
 
 pub(super) fn router(console: Arc<Console>) -> Router {
     Router::new().route("/metrics", get(metrics)).with_state(console)
@@ -96,7 +99,10 @@ async fn add_groups(
     samples: &mut MetricSamples,
 ) -> Result<(), Problem> {
     let admin = console.admin();
-    let ids: Vec<String> = console.with_timeout(admin.list_groups()).await?.into_iter().map(|group| group.id).collect();
+    let mut groups = console.with_timeout(admin.list_groups_with_idle_times()).await?;
+    groups.retain(|(_, idle_time)| *idle_time < ABANDONED_AFTER);
+    let ids: Vec<String> = groups.into_iter().map(|(group, _)| group.id).collect();
+
     let mut share_groups = HashMap::new();
     for (id, described) in console.with_timeout(admin.describe_groups(&ids)).await? {
         if let Ok(described) = described {

@@ -99,3 +99,42 @@ def test_find_searches_raw_bytes_while_the_registry_hangs() -> None:
             hits, notes = find(console.url, "needle")
         assert [hit["topic"] for hit in hits] == ["orders"]
         assert "no response within 4s" in notes
+
+
+def test_abandoned_groups_are_not_all_measured() -> None:
+    with sl.Cluster(clock="manual") as cluster, cluster.console() as console:
+        cluster.create_topic("orders", retention_ms=-1)
+        with cluster.producer() as producer:
+            producer.send("orders", "needle")
+            producer.send("orders", "hay")
+        admin = cluster.admin()
+        for index in range(600):
+            admin.alter_offsets(f"abandoned-{index:03}", {("orders", 0): 1})
+        cluster.clock.advance("8d")
+        admin.alter_offsets("recent", {("orders", 0): 0})
+        cluster.clock.advance("1min")
+
+        def page_by_lag(page: int) -> Any:
+            url = f"{console.url}api/groups?by_lag=true&page={page}"
+            return settled("all lags", lambda: get(url), lambda groups: len(groups["notes"]) == 1)
+
+        first = page_by_lag(0)
+        assert (first["total"], first["rows"][0]["id"]) == (601, "recent")
+        assert first["notes"] == ["The 101 longest idle groups are not sorted by lag, and come last."]
+        # This page contains the first groups that are not sorted.
+        assert [row["lag"] for row in page_by_lag(10)["rows"]] == [1] * 50
+
+        [hit], notes = settled(
+            "the groups", lambda: find(console.url, "needle"), lambda found: found[0][0]["waiting_for"]
+        )
+        assert (hit["waiting_for"], len(hit["committed_by"]), hit["committed_count"]) == (["recent"], 20, 499)
+        assert "omit the 101 longest idle groups" in notes
+
+        with (
+            sl.connect(cluster.bootstrap_servers) as client,
+            client.console() as standalone,
+            urlopen(f"{standalone.url}metrics") as response,
+        ):
+            metrics = response.read().decode()
+        assert 'consumergroup="recent"' in metrics
+        assert "abandoned" not in metrics

@@ -40,8 +40,18 @@ impl GroupOffsetsByTopic {
     /// describe, are skipped.
     pub fn from_cluster(admin: &Admin) -> BoxFuture<'_, Result<GroupOffsetsByTopic>> {
         Box::pin(async move {
-            let mut groups = GroupOffsetsByTopic::default();
             let ids: Vec<String> = admin.list_groups().await?.into_iter().map(|group| group.id).collect();
+            GroupOffsetsByTopic::from_groups(admin, ids).await
+        })
+    }
+
+    /// Fetches the committed offsets and assignments of these groups.
+    ///
+    /// # Errors
+    /// As for [`GroupOffsetsByTopic::from_cluster`].
+    pub fn from_groups(admin: &Admin, ids: Vec<String>) -> BoxFuture<'_, Result<GroupOffsetsByTopic>> {
+        Box::pin(async move {
+            let mut groups = GroupOffsetsByTopic::default();
             for ids in ids.chunks(MAX_CONCURRENT_GROUPS) {
                 let requests: Vec<_> = ids.iter().map(|id| partitions_of(admin, id)).collect();
                 for (id, found) in ids.iter().zip(join_all(requests).await) {
