@@ -14,6 +14,7 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const FILES: &[(&str, &str, &str)] = &[
     ("/", HTML, include_str!("page/page.html")),
     ("/page.css", CSS, include_str!("page/page.css")),
+    ("/narrow.css", CSS, include_str!("page/narrow.css")),
     ("/page.js", SCRIPT, include_str!("page/page.js")),
     ("/dom.js", SCRIPT, include_str!("page/dom.js")),
     ("/load.js", SCRIPT, include_str!("page/load.js")),
