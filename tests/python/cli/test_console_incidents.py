@@ -96,7 +96,9 @@ def test_outage_is_shown_as_unknown_and_then_as_stale(browser: webdriver.Chrome)
 
         cluster.brokers[leaders[0]].stop()
         page.see("lag unknown", f"broker {leaders[0]} down")
-        assert "now unknown" in page.script("return document.querySelector('.chart').ariaLabel")
+        # "time lag unknown" can appear one refresh before the lag itself is unknown.
+        chart_label = "return document.querySelector('.chart').ariaLabel"
+        page.until("the unknown lag", lambda: "now unknown" in page.script(chart_label))
         assert "at least 500 records" in repr(client.doctor(group_id="mailer"))
         page.click("Groups")
         page.see_column("Groups", 4, ["unknown", "at least 200"])
