@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from strandline._jobs.identity import JobId
     from strandline._jobs.origins import Lineage
     from strandline._jobs.topics import Ranges
+    from strandline._strandline import NativeScan
     from strandline.scan import Scan
 
 ONLY_RETAINED = "only rows that the topic still contains will be restored"
@@ -225,6 +226,11 @@ class InputCursor:
             if position < end:
                 ranges[partition] = position, end
         return ranges
+
+    def records(self, ranges: Ranges) -> NativeScan:
+        """Return the committed records in these ranges, as of the last lookup."""
+        log = self.log() if self._last_log is None else self._last_log
+        return log._native.within([(partition, first, end) for partition, (first, end) in ranges.items()])
 
     def _expired_error(self, partition: int, position: int, log: Ranges) -> Exception:
         lost = f"offsets {position} to {log[partition][0] - 1} of {self.topic.name}-{partition}"

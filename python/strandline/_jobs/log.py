@@ -503,6 +503,11 @@ class Ownership[StateT: State]:
             runner.check_owner(_owner_of(self._format.last(runner.job, runner.client)))
             self._checked_offsets = offsets
 
+    def keep_alive(self, log: StateLog[StateT]) -> None:
+        """Stop an idle job if another run has taken over, and keep its group offsets from expiring."""
+        self.check()
+        log.heartbeat()
+
     def check_if_superseded(self) -> None:
         """Like `check`, but without a request unless the last status update found that another run owns the job."""
         if self._runner.publisher.is_superseded:

@@ -2,33 +2,20 @@
 
 from __future__ import annotations
 
-import json
-from contextlib import suppress
 from typing import Any
 
 import pyarrow as pa
 
-# The prefix of the error message for a tombstone whose key is unusable.
-LACKS_KEY = "it is a tombstone whose key has no value for"
-EXPECTED_KEY = "its key must be a JSON object with the key columns, or the value of the only key column"
+from strandline._delivery.batch import Reason
+from strandline._delivery.keys import key_fields
+
+_EXPECTED_KEY = "its key must be a JSON object with the key columns, or the value of the only key column"
 _NUMBER_FORMATS = ("int16", "int32", "int64", "float32", "float64")
 
 
 def key_values(key: Any, fields: list[str]) -> list[Any] | None:
-    """Extract `fields` from a record key: its members if it is an object, or else the key itself for a single field.
-
-    JSON numbers are kept as strings, so that no precision is lost.
-    """
-    parsed = key
-    if isinstance(key, str) and key.lstrip().startswith("{"):
-        with suppress(ValueError, RecursionError):
-            parsed = json.loads(key, parse_float=str, parse_int=str)
-
-    # Kafka Connect's JSON converter wraps the key in a schema envelope.
-    if isinstance(parsed, dict) and parsed.keys() == {"schema", "payload"}:
-        parsed = parsed["payload"]
-
-    if isinstance(parsed, dict):
+    """Extract `fields` from a record key: an object's members, or else the key itself for a single field."""
+    if (parsed := key_fields(key)) is not None:
         return [parsed[name] for name in fields] if {*fields} <= parsed.keys() else None
     return [key] if key is not None and len(fields) == 1 else None
 
@@ -44,15 +31,17 @@ def as_type(values: list[Any], data_type: pa.DataType) -> pa.Array:
         raise ValueError(str(error)) from None
 
 
-def reason(key: bytes | None, names: list[str], key_types: list[pa.DataType], key_format: str, has_schema: bool) -> str:
+def reason(
+    key: bytes | None, names: list[str], key_types: list[pa.DataType], key_format: str, has_schema: bool
+) -> tuple[Reason, str]:
     """Explain why a tombstone's key does not match the key columns, and how to fix it."""
-    problem = f"{LACKS_KEY} {', '.join(names)}"
+    problem = f"it is a tombstone whose key has no value for {', '.join(names)}"
     likely = key_format
     if key is not None:
         likely = "schema" if has_schema else _likely_format(key, key_types)
     if likely == key_format or (likely, key_format) == ("text", "json"):
-        return f"{problem}: {EXPECTED_KEY}"
-    return f'{problem}: pass key_format="{likely}"'
+        return Reason.UNUSABLE_KEY, f"{problem}: {_EXPECTED_KEY}"
+    return Reason.WRONG_KEY_FORMAT, f'{problem}: pass key_format="{likely}"'
 
 
 def _likely_format(key: bytes, key_types: list[pa.DataType]) -> str:

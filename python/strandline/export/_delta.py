@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._delivery.batch import DELETED, visible
+from strandline._delivery.keys import latest_rows
 from strandline._jobs.cursor import digest, from_saved
 from strandline.export import _columns as columns
 from strandline.export._delta_store import Contents, DeltaStore, marks_for
 from strandline.export._delta_types import delta_schema
-from strandline.export._keys import latest_rows
-from strandline.export._specs import DELETED
-from strandline.export._target import Overtaken, Target, visible
+from strandline.export._target import Overtaken, Target
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import InputCursor

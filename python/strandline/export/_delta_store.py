@@ -34,12 +34,12 @@ import pyarrow.compute as pc
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from strandline._base.arrow import empty_table
+from strandline._delivery.batch import DELETED
 from strandline._sql.tables import quoted
 from strandline.export._delta_large_rows import plan_overwrite
 from strandline.export._delta_options import DeltaOptions
 from strandline.export._delta_types import delta_schema
 from strandline.export._durable import check_delta_log, create_directory, sync_delta_commit
-from strandline.export._specs import DELETED
 from strandline.export._target import Overtaken, UnclassifiedFailure
 
 if TYPE_CHECKING:

@@ -19,11 +19,12 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 from pyarrow import parquet
 
+from strandline._delivery.batch import visible
 from strandline._jobs.cursor import from_saved
 from strandline.export import _columns as columns, _partitioning as partitioning
 from strandline.export._files import LocalFiles, files_of
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER
-from strandline.export._target import Target, visible
+from strandline.export._target import Target
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import InputCursor

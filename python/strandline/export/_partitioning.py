@@ -8,7 +8,8 @@ from urllib.parse import quote
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline.export._specs import OWN, TIMESTAMP, TimePart
+from strandline._delivery.batch import OWN, TIMESTAMP
+from strandline.export._specs import TimePart
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -18,8 +19,6 @@ if TYPE_CHECKING:
 _NULL = "__HIVE_DEFAULT_PARTITION__"
 # The maximum length of a directory name on all common file systems, in bytes.
 _MAX_BYTES = 255
-TOO_LONG = f"is too long for a directory name, which is limited to {_MAX_BYTES} bytes"
-MEANS_NULL = "means null as a partition value"
 
 
 def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
@@ -113,10 +112,10 @@ def _partition_value_problem(spec: ExportSpec, column: str, text: str, *, hive_p
         name = f"{column}={quote(text, safe='')}"
 
     if len(name.encode()) > _MAX_BYTES:
-        return TOO_LONG
+        return f"is too long for a directory name, which is limited to {_MAX_BYTES} bytes"
     # Delta and Hive store an empty string as null, and Spark rejects a dataset with the directory `city=`.
     if text == _NULL or (not text and (hive_paths or spec.format == "delta")):
-        return f"is {text!r}, which {MEANS_NULL}"
+        return f"is {text!r}, which means null as a partition value"
     return None
 
 

@@ -10,15 +10,29 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import empty_table, text
+from strandline._base.arrow import empty_table
+from strandline._delivery.batch import (
+    DELETED,
+    OFFSET,
+    OWN,
+    PARTITION,
+    PROBLEM,
+    REASON,
+    TIMESTAMP,
+    Batch,
+    Reason,
+    decoding_errors,
+    flag,
+    flag_null_keys,
+    visible,
+    with_column,
+)
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.table_source import table_name_for
 from strandline._sql.upstream import is_captured
 from strandline.export import _captured as captured, _deletions as deletions, _partitioning as partitioning
 from strandline.export._columns import paths, required, without_required
 from strandline.export._declarations import declaration, fields_after_change, sampled_fields
-from strandline.export._specs import DELETED, OFFSET, OWN, PARTITION, TIMESTAMP
-from strandline.export._target import visible
 from strandline.scan import _formats as formats, _latest as latest, _reading as reading
 from strandline.scan._arrays import for_parquet
 from strandline.scan._limited_read import LimitedRead
@@ -37,26 +51,10 @@ MICRO_BATCH_BYTES = 128 << 20
 BATCH_ROWS = 1 << 15
 # The number of offsets per read in the search for a partition's last change event.
 _TAIL_RECORDS = 100
-NULL_KEY = "it has no value for the key column"
-_REASON = OWN + "reason"
 _POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 _STRUCTURED_FORMATS = ("auto", "json", "schema", "debezium")
 # A rejected record's key or value is omitted above this size, because JSON escaping can make it six times larger.
 _MAX_REJECTED_BYTES = 128 << 10
-
-
-class MicroBatch(NamedTuple):
-    """The result of reading one micro-batch."""
-
-    # The end offsets of the records that were read.
-    ends: dict[int, int]
-    record_count: int
-    # The valid rows, including `PARTITION`, `OFFSET`, `TIMESTAMP` and `DELETED`, or `None` if there are none.
-    rows: pa.Table | None
-    # The `partition`, `offset` and `reason` of each invalid record, in order.
-    misfits: pa.Table
-    # Whether compaction has removed any records in the range.
-    has_gaps: bool
 
 
 class _ScanResult(NamedTuple):
@@ -127,11 +125,11 @@ class Reader:
         rows = visible(self._with_output_names(empty_table(reading.schema(scan)), scan))
         return paths(self._without_change_columns(rows).schema)
 
-    def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> MicroBatch:
+    def read(self, records: NativeScan, *, is_whole: bool = False, hive_paths: bool = True) -> Batch:
         """Read records until they exceed `MICRO_BATCH_BYTES`, or read all of them if `is_whole` is set."""
         if (scan := self._decoding_scan(records)) is None:
             ends = {partition: end for partition, _, end in records.ranges}
-            return MicroBatch(ends, records.count(), rows=None, misfits=pa.table({}), has_gaps=False)
+            return Batch(ends, records.count(), rows=None, invalid=pa.table({}), possible_gaps={})
 
         max_bytes = None if is_whole else MICRO_BATCH_BYTES
         result = self._read_batches(scan, max_bytes)
@@ -149,33 +147,26 @@ class Reader:
             rows = rows.filter(pc.invert(rows[DELETED]))
 
         rows = partitioning.with_time_parts(self._spec, rows)
-        for mask, reason in partitioning.misfits(self._spec, rows, hive_paths=hive_paths):
-            rows = _with_reason(rows, mask, reason)
-        rows, misfits = _split_invalid(rows)
+        for mask, problem in partitioning.misfits(self._spec, rows, hive_paths=hive_paths):
+            rows = flag(rows, mask, Reason.PARTITION_VALUE, problem)
+        ends = result.next_offsets
+        gaps = {partition: (first, ends.get(partition, first)) for partition, first, _ in records.ranges}
+        batch = Batch.of(rows, ends, record_count, gaps if result.has_gaps else {})
 
-        if rows.num_rows and not pc.all(rows[DELETED]).as_py():
+        if batch.rows is not None and not pc.all(batch.rows[DELETED]).as_py():
             if self._spec.value_format == "debezium":
-                self._check_dropped_columns(scanned, scan, records, rows)
+                self._check_dropped_columns(scanned, scan, records, batch.rows)
             self._warn_of_missing_fields(scanned, scan, records)
-        return MicroBatch(result.next_offsets, record_count, rows if rows.num_rows else None, misfits, result.has_gaps)
-
-    def read_all(self, records: NativeScan) -> Iterator[MicroBatch]:
-        """Read all records, one micro-batch at a time."""
-        while records.ranges:
-            batch = self.read(records)
-            yield batch
-            remaining = [(partition, batch.ends.get(partition, first), end) for partition, first, end in records.ranges]
-            records = records.within([(partition, first, end) for partition, first, end in remaining if first < end])
+        return batch
 
     def _flag_missing_values(
         self, rows: pa.Table, scanned: pa.Table, scan: NativeScan, records: NativeScan
     ) -> pa.Table:
         """Set the rejection reason for each row that has a null in a key column or a required field."""
-        for name in self._spec.key:
-            if rows[name].null_count:
-                rows = _with_reason(rows, rows[name].is_null(), f"{NULL_KEY} {name}")
+        rows = flag_null_keys(rows, self._spec.key)
         for field, is_null in self._required_nulls(scanned, scan, records):
-            rows = _with_reason(rows, is_null, f"it has no value for the field {field}, which the schema requires")
+            problem = f"it has no value for the field {field}, which the schema requires"
+            rows = flag(rows, is_null, Reason.SCHEMA_MISMATCH, problem)
         return rows
 
     def _decoding_scan(self, records: NativeScan) -> NativeScan | None:
@@ -268,8 +259,7 @@ class Reader:
         internal: dict[str, Any] = {}
         for name, content in scan.columns:
             if content == "error":
-                reasons = pc.struct_field(table[name], "reason").cast(pa.string())
-                internal[_REASON] = pc.binary_join_element_wise(text("it cannot be decoded"), reasons, text(": "))
+                internal |= decoding_errors(table[name], Reason.SCHEMA_MISMATCH)
             elif name.startswith(OWN):
                 internal[name] = table[name]
             else:
@@ -302,12 +292,12 @@ class Reader:
         for name, field in self._declared_fields(scan).items():
             if (data_type := self._captured_types.get(field)) is not None:
                 values, is_invalid = captured.decode(scanned[name], data_type)
-                scanned = scanned.set_column(scanned.column_names.index(name), name, values)
+                scanned = with_column(scanned, name, values)
                 problems.append((is_invalid, f"its field {field} cannot be decoded as {data_type}"))
 
         rows = self._with_output_names(scanned, scan)
-        for is_invalid, reason in problems:
-            rows = _with_reason(rows, is_invalid, reason)
+        for is_invalid, problem in problems:
+            rows = flag(rows, is_invalid, Reason.SCHEMA_MISMATCH, problem)
         return rows
 
     def _warn_of_missing_fields(self, scanned: pa.Table, scan: NativeScan, records: NativeScan) -> None:
@@ -412,7 +402,7 @@ class Reader:
 
         is_tombstone = rows[DELETED].combine_chunks()
         if is_deletion is not None:
-            rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_deletion)
+            rows = with_column(rows, DELETED, is_deletion)
         if not spec.key or not is_tombstone.true_count:
             return rows
 
@@ -435,36 +425,36 @@ class Reader:
         for name, source, cells in zip(spec.key, sources, columns, strict=True):
             if source != "key":
                 filled = pc.replace_with_mask(rows[name].combine_chunks(), is_tombstone, cells)
-                rows = rows.set_column(rows.column_names.index(name), name, filled)
+                rows = with_column(rows, name, filled)
         if not is_converted.false_count:
             return rows
 
         lacks_key = pc.replace_with_mask(is_tombstone, is_tombstone, pc.invert(is_converted))
-        reasons = self._unusable_key_reasons(tombstones, is_converted, key_types)
-        all_reasons = pc.replace_with_mask(rows[_REASON].combine_chunks(), lacks_key, reasons)
-        return rows.set_column(rows.column_names.index(_REASON), _REASON, all_reasons)
+        reasons, problems = zip(*self._unusable_key_reasons(tombstones, is_converted, key_types), strict=True)
+        for name, values in ((REASON, reasons), (PROBLEM, problems)):
+            cells = rows[name].combine_chunks()
+            rows = with_column(rows, name, pc.replace_with_mask(cells, lacks_key, pa.array(values, cells.type)))
+        return rows
 
     def _unusable_key_reasons(
         self, tombstones: NativeScan, is_converted: pa.Array, key_types: list[pa.DataType]
-    ) -> pa.Array:
-        """Return the rejection reason for each tombstone whose key could not be converted."""
+    ) -> Iterator[tuple[Reason, str]]:
+        """Yield the reason and the problem for each tombstone whose key could not be converted."""
         spec = self._spec
         raw_keys = latest.shaped(self._topic, tombstones, columns=["key"]).to_pyarrow()["key"].to_pylist()
         # An Avro key can have the same length as a number, so consult the registry.
         has_schema = latest.shaped(self._topic, tombstones, columns=["key"], key_format="auto").key_format == "schema"
 
-        reasons = []
         for key, was_converted in zip(raw_keys, is_converted.to_pylist(), strict=True):
             if not was_converted:
-                reasons.append(deletions.reason(key, spec.key, key_types, spec.key_format, has_schema))
-        return pa.array(reasons, pa.string())
+                yield deletions.reason(key, spec.key, key_types, spec.key_format, has_schema)
 
     def _change_event_rows(self, rows: pa.Table, records: NativeScan) -> _ChangeEventRows:
         """Return Debezium events as table rows, and a mask of the events that delete their key."""
         operations = self._change_operations(records, rows.num_rows)
         # Debezium's JSON converter may write a tombstone as `null`.
-        is_tombstone = pc.and_(operations.is_null(), rows[_REASON].is_null())
-        rows = rows.set_column(rows.column_names.index(DELETED), DELETED, is_tombstone)
+        is_tombstone = pc.and_(operations.is_null(), rows[REASON].is_null())
+        rows = with_column(rows, DELETED, is_tombstone)
         is_deletion = pc.or_(is_tombstone, pc.equal(operations, "d").fill_null(False))
         return _ChangeEventRows(self._without_change_columns(rows), is_deletion)
 
@@ -480,17 +470,18 @@ class Reader:
         key_format = "text" if self._spec.key_format == "json" else self._spec.key_format
         return {"columns": ["key"], "key_format": key_format, "errors": "null"}
 
-    def rejections(self, records: NativeScan, misfits: pa.Table) -> Iterator[pa.Table]:
+    def rejections(self, records: NativeScan, invalid: pa.Table) -> Iterator[pa.Table]:
         """Yield the records for the dead-letter topic, including each original key and value as a string.
 
         The originals are read in batches, because they can be far larger than the micro-batch's selected columns.
         """
-        scan = selected(records, misfits["partition"], misfits["offset"])
-        misfits = misfits.add_column(0, "topic", pa.repeat(self._spec.topic, misfits.num_rows))
+        scan = selected(records, invalid["partition"], invalid["offset"])
+        invalid = invalid.drop_columns("reason").rename_columns({"problem": "reason"})
+        invalid = invalid.add_column(0, "topic", pa.repeat(self._spec.topic, invalid.num_rows))
 
         start = 0
         for originals in latest.shaped(self._topic, scan, columns=["key", "value"]).to_batches():
-            rejected = misfits.slice(start, originals.num_rows)
+            rejected = invalid.slice(start, originals.num_rows)
             start += originals.num_rows
             for name in ("key", "value"):
                 texts = [_as_text(data.as_py()) for data in originals[name]]
@@ -526,25 +517,3 @@ def _key_columns(keys: list[list[Any] | None], key_types: list[pa.DataType]) -> 
             parts.append(converted([None]))
             is_valid.append(False)
     return _KeyColumns([pa.concat_arrays(cells) for cells in zip(*parts, strict=True)], pa.array(is_valid))
-
-
-class _ValidatedRows(NamedTuple):
-    valid: pa.Table
-    misfits: pa.Table
-
-
-def _split_invalid(rows: pa.Table) -> _ValidatedRows:
-    """Return the valid rows, and the `partition`, `offset` and `reason` of the others."""
-    is_invalid = rows[_REASON].is_valid()
-    invalid = rows.select([PARTITION, OFFSET, _REASON]).filter(is_invalid)
-
-    valid = rows.drop_columns(_REASON)
-    if invalid.num_rows:
-        valid = valid.filter(pc.invert(is_invalid))
-    return _ValidatedRows(valid, invalid.rename_columns(["partition", "offset", "reason"]))
-
-
-def _with_reason(rows: pa.Table, mask: Any, reason: str) -> pa.Table:
-    """Set the rejection reason for the rows in `mask`, unless they already have one."""
-    reasons = pc.coalesce(rows[_REASON], pc.if_else(mask, reason, pa.scalar(None, pa.string())))
-    return rows.set_column(rows.column_names.index(_REASON), _REASON, reasons)

@@ -1,40 +1,38 @@
-"""One run of an export: resolves the source, classifies failures, and delegates to the source's micro-batch loop."""
+"""One run of an export: opens its target, classifies failures, and resets its checkpoint."""
 
 from __future__ import annotations
 
 from contextlib import closing, contextmanager
-from enum import Enum
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._delivery.runner import DeliveryRunner
+from strandline._delivery.target import Checkpoint
 from strandline._jobs import topics
-from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.cursor import from_saved
 from strandline._jobs.description import Description
+from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
-from strandline._jobs.runner import LOG, BaseRunner
+from strandline._jobs.runner import LOG
 from strandline._jobs.status import JobStatus
-from strandline._sql import table_source
-from strandline._sql.missing_inputs import first_missing
-from strandline._sql.table_source import TableSource
-from strandline._sql.table_version import SourceChanged
-from strandline._sql.tables import NotReady
-from strandline.export._context import ExportContext
 from strandline.export._files import files_of
 from strandline.export._specs import FORMAT, layout_of
 from strandline.export._target import Overtaken, UnclassifiedFailure
-from strandline.export._topic_micro_batch import TopicMicroBatchLoop
+from strandline.export._topic_target import TopicExport, first_state, state_to_resume
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
 
     from strandline._base.clients import Connected
+    from strandline._delivery.target import TableTarget
     from strandline._jobs.log import StateLog
-    from strandline._jobs.watchdog import Obstacle
+    from strandline._sql.table_source import TableSource
+    from strandline._sql.table_version import Bookmark, TableVersion
     from strandline.export._specs import ExportSpec, ExportState
+    from strandline.export._target import Target
 
 # How long startup pauses before it retries an unresponsive store, in seconds.
 _STARTUP_RETRY_DELAY = 0.1
@@ -45,19 +43,10 @@ _REQUEST_RETRY_SECONDS = 25.0
 _STARTUP_RETRY_SECONDS = 180.0
 
 
-class _SourceKind(Enum):
-    """What the name of an export's source refers to."""
-
-    TOPIC = "topic"
-    # A view or captured table.
-    TABLE = "table"
-    # It may have been either, because an export can be reset after its source was deleted.
-    MISSING = "missing"
-
-
-class ExportRunner(BaseRunner[JobStatus]):
+class ExportRunner(DeliveryRunner[JobStatus]):
     """Runs an export."""
 
+    spec: ExportSpec
     kind = "export"
     # A first run can fail for reasons outside its definition, such as an unwritable target.
     creates_topic_on_failure = True
@@ -66,15 +55,15 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Create the runner without sending a request."""
         super().__init__(spec.name, client, until, JobStatus(), start=spec.start)
         self.spec = spec
-        self._context = ExportContext(spec, self)
-        self._input_topic = spec.topic
-        self._source_table: TableSource | None = None
+        self.ownership = Ownership(self, FORMAT, ", which records what it has written")
+        # The number of `UnclassifiedFailure` errors since the last success.
+        self._unclassified_failures = 0
 
     def describe(self) -> Description:
         """Return the description shown in the job's status."""
         spec = self.spec
         return Description(
-            inputs=[self._input_topic],
+            inputs=[self.input_topic],
             outputs=[spec.target],
             partitions={} if spec.partitions is None else {spec.topic: spec.partitions},
             rejected=spec.rejected_topic if spec.errors == "reject" else None,
@@ -82,27 +71,12 @@ class ExportRunner(BaseRunner[JobStatus]):
             secrets=list(spec.storage_options.values()),
         )
 
-    def missing_input(self) -> Obstacle | None:
-        """Return an input that its upstream job does not provide, if there is one."""
-        return first_missing(
-            self.client, [table_source.parse(self.spec.topic)], are_tables=self._source_table is not None
-        )
-
-    def await_inputs(self, pause: Callable[[float], object]) -> None:
-        """Wait until the target has caught up with the source's current contents."""
-        super().await_inputs(pause)
-        if self._source_table is not None:
-            self._source_table.await_written(pause)
-
-    def _table_source(self) -> TableSource:
-        spec = self.spec
-        if spec.format != "delta":
-            problem = f"{spec.topic} is a table with updates and deletes, and a Parquet directory is append-only"
+    def new_table_source(self) -> TableSource:
+        """Return the source table, which requires Delta."""
+        if self.spec.format != "delta":
+            problem = f"{self.spec.topic} is a table with updates and deletes, and a Parquet directory is append-only"
             raise self.job.error(f'{self.title} cannot run, because {problem}: pass format="delta"')
-
-        table_source.reject_options(self, spec.topic, spec.topic_options())
-        columns = {name: name for name in spec.columns} if isinstance(spec.columns, list) else spec.columns
-        return TableSource(self, spec.topic, columns, spec.key)
+        return super().new_table_source()
 
     @contextmanager
     def _as_job_errors(self) -> Iterator[None]:
@@ -120,23 +94,25 @@ class ExportRunner(BaseRunner[JobStatus]):
         """Return whether the error may be transient. Each attempt reopens the target."""
         cause = error.__cause__
         if isinstance(cause, UnclassifiedFailure):
-            self._context.unclassified_failures += 1
-            return self._context.unclassified_failures <= _RETRIES
+            self._unclassified_failures += 1
+            return self._unclassified_failures <= _RETRIES
         if isinstance(error, errors.JobError) and self.spec.is_in_cloud and isinstance(cause, OSError):
             return not isinstance(cause, PermissionError | FileNotFoundError)
-        # The next attempt reports any records that retention has deleted in the meantime.
-        if isinstance(error, Overtaken | SourceChanged | errors.OffsetOutOfRangeError):
-            return True
-        return super().is_retriable(error)
+        return isinstance(error, Overtaken) or super().is_retriable(error)
+
+    def note_success(self) -> None:
+        """Record that the job wrote a micro-batch or found nothing to do."""
+        self._unclassified_failures = 0
+        super().note_success()
 
     def _check_target(self) -> None:
         with self._as_job_errors():
             if self.spec.format == "delta":
-                self._context.new_target()
+                self.open_output()
             else:
                 files_of(self.spec).names()
 
-    def _await_target(self) -> None:
+    def check_target(self, is_table: bool | None) -> None:
         """Check the target, retrying if the object store client times out. A wrong address fails sooner."""
         deadline = monotonic() + _STARTUP_RETRY_SECONDS
         while True:
@@ -152,106 +128,83 @@ class ExportRunner(BaseRunner[JobStatus]):
             else:
                 return
 
-    def prepare(self) -> None:
-        """Check access to the target, and wait for the source."""
-        self._await_target()
+    @contextmanager
+    def _open_log(self) -> Iterator[StateLog[ExportState]]:
+        with self._as_job_errors(), self.ownership.new_log([self.input_topic]) as log:
+            yield log
+            log.settle_all()
 
-        try:
-            is_table = table_source.is_table(self.client, self.spec.topic)
-        except errors.UnknownTopicOrPartitionError:
-            if self.until is not None:
-                raise
-            if isinstance(self._context.start_position, str) and self._context.start_position == "latest":
-                # If the topic is created later, all of its records are new.
-                self._context.start_position = "earliest"
-            is_table = table_source.await_source(self, self.spec.topic)
+    @contextmanager
+    def topic_target(self) -> Iterator[TopicExport]:
+        """Open the target with a new producer."""
+        with self._open_log() as log:
+            yield TopicExport(self, log)
 
-        if is_table:
-            self._source_table = self._table_source()
+    @contextmanager
+    def table_target(self) -> Iterator[TableTarget]:
+        """Open the Delta table with a new producer."""
+        from strandline._sql.table_values import Converter
+        from strandline.export._table_target import DeltaReplica
 
-    def attempt(self) -> None:
-        """Resume from the checkpoint with a new producer."""
-        if self._source_table is not None:
-            self._input_topic = self._source_table.await_current().table.topic
+        with self._open_log() as log, closing(Converter()) as converter:
+            yield DeltaReplica(self, log, converter)
 
-        with (
-            self._as_job_errors(),
-            self._context.ownership.new_log([self._input_topic]) as log,
-            closing(Arrivals(self.client, self.pause, on_idle=self.note_progress)) as arrivals,
-        ):
-            if self._source_table is None:
-                TopicMicroBatchLoop(self._context, log).run(arrivals)
-            else:
-                from strandline.export._table_micro_batch import TableMicroBatchLoop
+    def open_output(self, output_format: str | None = None) -> Target:
+        """Open the directory or Delta table, importing only the library that its format needs."""
+        if (output_format or self.spec.format) == "delta":
+            from strandline.export._delta import DeltaTarget
 
-                TableMicroBatchLoop(self._context, log, self._source_table).run(arrivals)
+            return DeltaTarget(self.spec, self)
+
+        from strandline.export._parquet import ParquetTarget
+
+        return ParquetTarget(self.spec, self)
+
+    def rebuild_advice(self) -> str:
+        """Return how to export the topic again."""
+        return self.open_output().rebuild_advice()
 
     def saved_status(self) -> JobStatus:
         """Return a status with the number of records that have not been exported yet."""
-        try:
-            is_table = table_source.is_table(self.client, self.spec.topic)
-        except errors.UnknownTopicOrPartitionError:
-            return self.status._with(waits_for=table_source.describe_missing(self.spec.topic))
         with self._as_job_errors():
-            return self._table_status(self._table_source()) if is_table else self._topic_status()
+            return super().saved_status()
 
-    def _table_status(self, source: TableSource) -> JobStatus:
+    def saved_bookmark(self, version: TableVersion) -> Bookmark | None:
+        """Return the Delta table's bookmark."""
         from strandline.export._delta_store import DeltaStore
-        from strandline.export._table_micro_batch import bookmark_of
+        from strandline.export._table_target import bookmark_of
 
-        try:
-            version = source.current()
-        except NotReady as error:
-            return self.status._with(waits_for=f"an input: {error}")
-        return JobStatus(lag=version.lag(bookmark_of(DeltaStore(self.spec), version)))
+        return bookmark_of(DeltaStore(self.spec), version)
 
-    def _topic_status(self) -> JobStatus:
-        """Return a topic export's lag, measured from where its next run would start."""
-        state, startup = self._context.state_to_resume(FORMAT.last(self.job, self.client))
+    def saved_checkpoint(self) -> Checkpoint:
+        """Return where the next run would start."""
+        state, startup = state_to_resume(self, FORMAT.last(self.job, self.client))
         lineage = lineage_of_topic(self.client, self.spec.topic)
-        waits_for = None
-        if not lineage.continues(state["id"]):
-            # The topic is not the one in the checkpoint, so report the lag that a reset would leave.
-            waits_for = lineage.remedy(self.spec.topic)
-            state = self._context.first_state(self._context.start_position)
-
-        cursor = self._context.new_cursor(state["id"])
-        log = cursor.log()
-        if startup == "position":
-            positions = from_saved(state["first"])
-        else:
-            positions = self._context.new_target().positions(state, lineage, list(log.ranges))
-
-        lag = topics.unread_records(log, cursor.rewound(positions))
-        return JobStatus(lag=lag)._with(waits_for=waits_for)
-
-    def _source_kind(self) -> _SourceKind:
-        try:
-            return _SourceKind.TABLE if table_source.is_table(self.client, self.spec.topic) else _SourceKind.TOPIC
-        except errors.UnknownTopicOrPartitionError:
-            return _SourceKind.MISSING
+        offsets = from_saved(state["first"])
+        if startup != "position" and lineage.continues(state["id"]):
+            partitions = list(self.new_cursor().known_ranges)
+            offsets = self.open_output().positions(state, lineage, partitions)
+        return Checkpoint(self.spec.topic, state["id"], offsets, state["unread_since"])
 
     def reset(self, start: Any, *, clear: bool) -> None:
         """Replace the checkpoint, which stops the run that owns it. All checks precede the first change."""
-        source_kind = self._source_kind()
-        if source_kind is _SourceKind.TABLE and start is not None:
-            table_source.reject_options(self, self.spec.topic, ["start"])
-        restart = None if start is None else self._context.first_state(start)
+        # A source that was deleted may have been a table.
+        is_topic = self.is_table() is False
+        first = self.checkpoint_for_reset(start)
+        restart = None if first is None else first_state(self.spec, first)
 
         with self._as_job_errors():
             # This rejects the state of another kind of job.
             saved = FORMAT.last(self.job, self.client) or {}
             # A topic export may share its Delta table with other writers, but a replica must own its table.
-            may_be_replica = self.spec.format == "delta" and source_kind is not _SourceKind.TOPIC
-            if clear and may_be_replica:
+            if clear and self.spec.format == "delta" and not is_topic:
                 self._check_clearable(saved)
 
-            input_topics = [self.spec.topic] if source_kind is _SourceKind.TOPIC else []
-            with self._context.ownership.new_log(input_topics) as log:
-                self._replace_checkpoint(log, source_kind, restart, clear=clear)
+            with self.ownership.new_log([self.spec.topic] if is_topic else []) as log:
+                self._replace_checkpoint(log, restart, is_topic=is_topic, clear=clear)
 
     def _replace_checkpoint(
-        self, log: StateLog[ExportState], source_kind: _SourceKind, restart: ExportState | None, *, clear: bool
+        self, log: StateLog[ExportState], restart: ExportState | None, *, is_topic: bool, clear: bool
     ) -> None:
         """Discard the checkpoint, optionally clear the target, and commit `restart` if there is one."""
         saved = log.load() or {}
@@ -261,8 +214,11 @@ class ExportRunner(BaseRunner[JobStatus]):
             log.commit({"layout": layout})
             log.settle_all()
 
-        if clear:
-            self._clear_target(source_kind)
+        if clear and is_topic:
+            partitions = list(topics.ends(self.client.topic(self.spec.topic)))
+            self.open_output().clear(lineage_of_topic(self.client, self.spec.topic), partitions)
+        elif clear:
+            self.open_output().clear(None, [])
 
         if restart is not None:
             restart["is_reset"] = True
@@ -276,14 +232,7 @@ class ExportRunner(BaseRunner[JobStatus]):
 
     def _check_clearable(self, saved: ExportState) -> None:
         from strandline.export._delta_store import DeltaStore
-        from strandline.export._table_micro_batch import check_written
+        from strandline.export._table_target import check_written
 
         if not saved.get("fields") or saved["target"] != self.spec.target:
             check_written(self.spec, DeltaStore(self.spec), None)
-
-    def _clear_target(self, source_kind: _SourceKind) -> None:
-        if source_kind is _SourceKind.TOPIC:
-            partitions = list(topics.ends(self.client.topic(self.spec.topic)))
-            self._context.new_target().clear(lineage_of_topic(self.client, self.spec.topic), partitions)
-        else:
-            self._context.new_target().clear(None, [])

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Literal, TypedDict
 
+from strandline._delivery.specs import DeliverySpec
 from strandline._jobs.identity import JobId
 from strandline._jobs.log import State, StateFormat
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import SavedEpochs
 
-# The prefix of the reader's internal columns. It is a control character because field names can start with underscores.
-OWN = "\x1f"
-PARTITION, OFFSET, TIMESTAMP, DELETED = (OWN + name for name in ("partition", "offset", "timestamp", "deleted"))
 # After N failovers of the source topic, an export's micro-batch numbers start at N times this value.
 MICRO_BATCHES_PER_FAILOVER = 10**10
 
@@ -31,27 +29,16 @@ class TimePart:
         return f"{self.column}_{self.unit}"
 
 
-@dataclass(frozen=True)
-class ExportSpec:
+@dataclass(frozen=True, kw_only=True)
+class ExportSpec(DeliverySpec):
     """An export's configuration."""
 
-    name: str
-    topic: str
+    default_key_format = "text"
+
     # An object store URL, or the absolute path of a local directory.
     target: str
     format: str
     partition_by: list[str | TimePart]
-    key: list[str]
-    # In seconds.
-    every: float
-    start: Any
-    has_explicit_start: bool
-    errors: str
-    partitions: list[int] | None
-    columns: list[str] | dict[str, str] | None
-    key_format: str
-    value_format: str
-    schema: Any
     storage_options: dict[str, str] = field(repr=False)
 
     def __post_init__(self) -> None:
@@ -59,20 +46,16 @@ class ExportSpec:
         self.job.check_name()
         problems = [
             (self.format not in ("parquet", "delta"), f'format is {self.format!r}: it must be "parquet" or "delta"'),
-            (self.errors not in ("raise", "reject"), f'errors is {self.errors!r}: it must be "raise" or "reject"'),
             (bool(self.key) and self.format != "delta", 'key requires format="delta": Parquet exports are append-only'),
             (
                 self.value_format in ("json-list", "connect") and self.schema is None,
                 f'value_format="{self.value_format}" requires schema=, because exports do not infer schemas',
             ),
             (self.every <= 0, f"every is {self.every:g} s: expected a positive interval"),
-            (self.columns is not None and not self.columns, "columns must name at least one column"),
             (len({*self.partition_columns}) < len(self.partition_columns), "partition_by names a column twice"),
             (bool(self.storage_options) and not self.is_in_cloud, "storage_options requires a URL as the target"),
         ]
-        for is_wrong, message in problems:
-            if is_wrong:
-                raise ValueError(f"{self.job.title}: {message}")
+        self.check(self.job.title, problems)
 
     @property
     def job(self) -> JobId:
@@ -94,21 +77,25 @@ class ExportSpec:
         """The dead-letter topic for invalid records."""
         return f"{self.name}-rejected"
 
-    def topic_options(self) -> list[str]:
-        """Return the names of the options that were set but apply only to a topic source."""
-        explicit = [name for name in ("schema", "partitions") if getattr(self, name) is not None]
-        defaults = {"key_format": "text", "value_format": "auto", "errors": "raise", "start": "earliest"}
-        return explicit + [name for name, default in defaults.items() if getattr(self, name) != default]
-
-    def settings(self) -> dict[str, Any]:
+    def settings(self) -> Settings:
         """Return the settings that determine the file layout. They must not change while a checkpoint exists."""
         return {"topic": self.topic, "format": self.format, "partition_by": self.partition_columns, "key": self.key}
+
+
+class Settings(TypedDict, total=False):
+    """The arguments that determine how rows are stored. A layout has the `target` instead of the `topic`."""
+
+    topic: str
+    target: str
+    format: str
+    partition_by: list[str]
+    key: list[str]
 
 
 class ExportState(State, total=False):
     """An export's checkpoint. Offsets are keyed by partition. A reset writes only `layout`."""
 
-    settings: dict[str, Any]
+    settings: Settings
     target: str
     # The topic ID, in the format of `Lineage.saved_id`.
     id: str
@@ -142,17 +129,18 @@ class ExportState(State, total=False):
     # Set by `reset(start=...)`: the next run starts at `first`, whatever the target contains.
     is_reset: bool
     # Set by a reset: the result of `layout_of` for the checkpoint that it replaced.
-    layout: dict[str, Any] | None
+    layout: Settings | None
     # Whether the source is a view or captured table. Then the only other fields are `settings` and `target`.
     is_table: bool
 
 
-def layout_of(state: ExportState) -> dict[str, Any] | None:
+def layout_of(state: ExportState) -> Settings | None:
     """Return the target of a topic export's last run, and the settings that determine how rows are stored there."""
     if "layout" in state or "settings" not in state or state.get("is_table"):
         return state.get("layout")
 
-    settings = {name: value for name, value in state["settings"].items() if name != "topic"}
+    settings = state["settings"].copy()
+    del settings["topic"]
     if settings["format"] == "delta":
         # A Delta table records its own partitioning, which `DeltaTarget.resume` verifies.
         del settings["partition_by"]

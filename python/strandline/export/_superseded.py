@@ -7,27 +7,26 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline.export._keys import latest_rows
-from strandline.export._specs import OFFSET, PARTITION
+from strandline._delivery.batch import OFFSET, PARTITION
+from strandline._delivery.keys import latest_rows
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
-    from strandline._strandline import NativeScan
-    from strandline.export._reader import Reader
+    from strandline._delivery.batch import Batch
 
 
 class Superseded:
     """The superseded records in a scan. Memory usage grows with the number of keys."""
 
-    def __init__(self, reader: Reader, key: list[str], records: NativeScan) -> None:
-        """Read the records with a reader from `Reader.for_keys`."""
+    def __init__(self, batches: Iterable[Batch], key: list[str]) -> None:
+        """Consume the batches, which need only the key columns."""
         # The partitions and offsets of records that are the latest for their key, or whose key is unreadable.
         self._kept_positions: list[pa.Table] = []
         latest: pa.Table | None = None
-        for batch in reader.read_all(records):
-            if batch.misfits.num_rows:
-                self._kept_positions.append(batch.misfits)
+        for batch in batches:
+            if batch.invalid.num_rows:
+                self._kept_positions.append(batch.invalid)
             if batch.rows is not None:
                 parts = [batch.rows] if latest is None else [latest, batch.rows]
                 rows = pa.concat_tables(parts, promote_options="permissive")

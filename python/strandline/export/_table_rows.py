@@ -9,13 +9,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, empty_table
+from strandline._delivery.batch import DELETED
+from strandline._delivery.keys import last_rows
 from strandline._jobs.display import printable
 from strandline._sql.tables import quoted
 from strandline.errors import JobError
 from strandline.export import _partitioning as partitioning
 from strandline.export._delta_types import delta_schema, has_unsupported_date, storable_type
-from strandline.export._keys import last_rows
-from strandline.export._specs import DELETED
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

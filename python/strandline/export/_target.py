@@ -6,7 +6,6 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, Any, Literal
 
 from strandline._jobs.cursor import ONLY_RETAINED
-from strandline.export._specs import OWN
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -100,8 +99,3 @@ class Target(ABC):
         """Warn that the export starts on a target that is not empty."""
         problem = f"is keeping existing rows in {self.spec.target} that are not covered by its checkpoint"
         self.runner.log_once("existing rows", f"{problem}. If they may be duplicates or stale, {RELOCATE}")
-
-
-def visible(rows: pa.Table) -> pa.Table:
-    """Return rows without the export's internal columns."""
-    return rows.select([name for name in rows.column_names if not name.startswith(OWN)])

@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Literal
 
 from strandline._base.arguments import convert
 from strandline._base.optional import needs
+from strandline._delivery.specs import SinkSpec
 from strandline._jobs.job import BaseJob
 from strandline._jobs.status import PipelineStatus
 from strandline._schemas import plain
-from strandline.postgres._specs import CaptureSpec, SinkSpec
+from strandline.postgres._specs import CaptureSpec
 from strandline.scan._formats import canonical
 
 if TYPE_CHECKING:

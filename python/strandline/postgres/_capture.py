@@ -17,10 +17,11 @@ from strandline._jobs.health import RETRY
 from strandline._jobs.log import Ownership, longest_transaction
 from strandline._jobs.topics import exists
 from strandline._sql.capture_state import FORMAT, CaptureState, topic_of
+from strandline._sql.tables import quoted
 from strandline.errors import JobError, PipelineError
 from strandline.postgres import _catalog as catalog, _source as source
 from strandline.postgres._capture_context import CaptureContext, CaptureProgress
-from strandline.postgres._database import DatabaseRunner, end_other_backends, one, quoted
+from strandline.postgres._database import DatabaseRunner, end_other_backends, one
 from strandline.postgres._micro_batch import CaptureWriter
 from strandline.postgres._session import Session
 

@@ -9,8 +9,9 @@ import psycopg
 from psycopg import sql
 
 from strandline._sql.capture_state import Column, Shape, columns_of, spelling_of, topic_of
+from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
-from strandline.postgres._database import quoted, results, table_name
+from strandline.postgres._database import results, table_name
 
 if TYPE_CHECKING:
     from strandline.postgres._database import Connection

@@ -15,8 +15,9 @@ import psycopg
 from strandline._base.clock import monotonic
 from strandline._jobs.identity import JobId
 from strandline._sql.capture_state import FORMAT
-from strandline.postgres import _replica as replicas, _source as source
-from strandline.postgres._database import SCHEMA_OF, connection_options, one, quoted, reason, table_name
+from strandline._sql.tables import quoted
+from strandline.postgres import _replica as replicas, _sink_state as states, _source as source
+from strandline.postgres._database import connection_options, one, reason
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -28,8 +29,6 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # How long to wait for a lock, or for the server to notice that a slot's reader has disconnected, in seconds.
 _WAIT_SECONDS = 5
-_SINK_TABLES = ("strandline_rejected", "strandline_state")
-_TABLE_EXISTS = "SELECT to_regclass($1) IS NOT NULL"
 
 
 @contextmanager
@@ -79,24 +78,17 @@ def forget_sink(name: str, listed: ListedJob | None, url: str, table: str) -> No
     """Delete a sink's checkpoint and rejected rows. `listed` is `None` for a sink that has published no status."""
     job = JobId("sink", name)
     with _connect(job, listed, url) as db, db.transaction():
-        query = "SELECT relnamespace::regnamespace::text FROM pg_class WHERE oid = to_regclass($1)"
-        schema = one(db, query, table_name(table))
-        # The target table may have been dropped, while the bookkeeping tables remain in its schema.
-        if schema is None and "." in table:
-            schema = quoted(table.partition(".")[0])
-        prefix = "" if schema is None else f"{schema}."
-
-        existing = [state_table for state_table in _SINK_TABLES if one(db, _TABLE_EXISTS, prefix + state_table)]
-        if "strandline_state" not in existing:
+        schema = states.schema_for(db, table)
+        if not states.table_exists(db, quoted(schema, "strandline_state")):
             return
 
-        # The `run` column holds the owner's ID, followed by `@` and the location of the table.
-        owner = one(db, f"SELECT split_part(run, '@', 1) FROM {prefix}strandline_state WHERE name = $1", name)
+        saved = states.load(db, schema, name)
+        owner = saved and saved.run.partition("@")[0]
         if listed is not None and listed["owner"] and owner and owner != listed["owner"]:
             LOG.warning("keeping the checkpoint of %s, because a run on another cluster has written it", job.title)
             return
 
-        if schema := one(db, SCHEMA_OF, f"{prefix}strandline_state"):
-            replicas.forget(db, schema, name)
-        for table_to_clean in existing:
-            db.execute(f"DELETE FROM {prefix}{table_to_clean} WHERE name = $1", [name])
+        replicas.forget(db, schema, name)
+        states.delete(db, schema, name)
+        if states.table_exists(db, rejected := quoted(schema, "strandline_rejected")):
+            db.execute(f"DELETE FROM {rejected} WHERE name = $1", [name])

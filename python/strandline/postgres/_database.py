@@ -13,6 +13,7 @@ from strandline._base.clock import monotonic
 from strandline._jobs.description import Description
 from strandline._jobs.runner import LOG, BaseRunner
 from strandline._jobs.status import PipelineStatus
+from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
@@ -46,11 +47,6 @@ _LATER_TIMEOUTS = {"idle_session_timeout": 140000, "transaction_timeout": 170000
 # failure, a lock or slot held by another backend, and a standby that has not been promoted yet.
 _TRANSIENT_SQLSTATES = ("08", "40", "53", "57", "58", "55P03", "55006", "25006")
 SCHEMA_OF = "SELECT nspname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE c.oid = to_regclass($1)"
-
-
-def quoted(*names: str) -> str:
-    """Return a quoted, dot-separated SQL identifier."""
-    return ".".join('"' + name.replace('"', '""') + '"' for name in names)
 
 
 def table_name(given: str) -> str:

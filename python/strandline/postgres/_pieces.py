@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
 
+from strandline._sql.tables import quoted
 from strandline.postgres import _catalog as catalog
-from strandline.postgres._database import one, quoted
+from strandline.postgres._database import one
 
 if TYPE_CHECKING:
     from strandline.postgres._catalog import Table

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
-from strandline.postgres._database import one, quoted
+from strandline.postgres._database import one
 from strandline.postgres._sink_state import table_exists
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
+    from strandline._delivery.specs import SinkSpec
     from strandline.postgres._database import Connection
-    from strandline.postgres._specs import SinkSpec
     from strandline.postgres._target import Target
 
 # The foreign keys from and to a table, with the table at the other end and the checkpoint table in its schema.

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 import psycopg
 
+from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
-from strandline.postgres._database import one, quoted
+from strandline.postgres._database import one
 from strandline.postgres._target import STAGE, copy_rows
 
 if TYPE_CHECKING:

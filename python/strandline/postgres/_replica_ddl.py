@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import psycopg
 
 from strandline._sql.capture_state import FLOATS, INTEGERS, NUMERIC
-from strandline.postgres._database import one, quoted
+from strandline._sql.tables import quoted
+from strandline.postgres._database import one
 from strandline.postgres._target import create_statement
 
 if TYPE_CHECKING:

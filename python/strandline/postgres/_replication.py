@@ -11,7 +11,7 @@ import psycopg
 from psycopg.pq import ExecStatus
 
 from strandline._base.clock import monotonic
-from strandline.postgres._database import quoted
+from strandline._sql.tables import quoted
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

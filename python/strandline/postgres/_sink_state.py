@@ -7,16 +7,17 @@ starts by updating the checkpoint only if the run ID matches, so a superseded ru
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from strandline._delivery.target import Checkpoint
 from strandline._jobs.cursor import from_saved
-from strandline.postgres._database import end_other_backends, one, quoted
+from strandline._sql.tables import quoted
+from strandline.postgres._database import SCHEMA_OF, end_other_backends, one
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from strandline._jobs.cursor import SavedEpochs
-    from strandline._jobs.runner import BaseRunner
+    from strandline._delivery.sink import BaseSinkRunner
     from strandline.postgres._database import Connection
     from strandline.postgres._target import Target
 
@@ -43,22 +44,6 @@ SELECT EXISTS (SELECT FROM {table} WHERE age(xmin) > (
     SELECT age(xmin) FROM pg_attribute WHERE attrelid = to_regclass($1) AND attname = 'ctid'))"""
 
 
-class Checkpoint(NamedTuple):
-    """How far a sink has read."""
-
-    topic: str
-    topic_id: str | None
-    offsets: dict[int, int]
-    # A Unix timestamp at which the topic had no records beyond the offsets.
-    unread_since: float
-    # The table's columns that a record has named, or `None` if the checkpoint does not list them.
-    named_columns: frozenset[str] | None = None
-    # The leader epochs of the offsets, or `None` if the checkpoint does not list them.
-    epochs: SavedEpochs | None = None
-    # The offsets at which the sink started, or `None` for the beginning of the topic.
-    first_offsets: dict[int, int] | None = None
-
-
 class Saved(NamedTuple):
     """A row of `strandline_state`."""
 
@@ -80,6 +65,14 @@ def create_tables(db: Connection, schema: str, tables: Mapping[str, str] = _TABL
                 # Two sinks that create the same table concurrently would fail in spite of IF NOT EXISTS.
                 db.execute("SELECT pg_advisory_xact_lock(hashtext('strandline_state'))")
                 db.execute(f"CREATE TABLE IF NOT EXISTS {quoted(schema, name)} ({columns})")
+
+
+def schema_for(db: Connection, table: str) -> str:
+    """Return the schema that contains a sink's bookkeeping tables, even if its own table is missing."""
+    first_part, dot, _ = table.partition(".")
+    if dot:
+        return first_part
+    return str(one(db, SCHEMA_OF, quoted(table)) or one(db, SCHEMA_OF, "strandline_state") or "public")
 
 
 def _state_table(schema: str) -> str:
@@ -134,23 +127,15 @@ def delete(db: Connection, schema: str, name: str) -> None:
     db.execute(f"DELETE FROM {_state_table(schema)} WHERE name = $1", [name])
 
 
-class _PendingCommit(NamedTuple):
-    """A micro-batch whose commit has not been acknowledged yet."""
-
-    offsets: dict[int, int]
-    counts: dict[str, int]
-
-
 class Claim:
     """A run's ownership of the checkpoint, across all of its attempts."""
 
-    def __init__(self, runner: BaseRunner[Any]) -> None:
+    def __init__(self, runner: BaseSinkRunner) -> None:
         """Create the claim without sending a request."""
         self._runner = runner
         self._owner_id = runner.id
         # The previous attempt's backend, which keeps its locks if only the client saw the connection drop.
         self._backend_pid: int | None = None
-        self._pending_commit: _PendingCommit | None = None
 
     def acquire(self, db: Connection, target: Target, resume: Callable[[Saved | None], Checkpoint]) -> Checkpoint:
         """Take ownership. `resume` verifies the locked row, and returns the checkpoint to continue from."""
@@ -178,7 +163,7 @@ class Claim:
                 raise runner.replaced()
 
         runner.note_id_saved()
-        self.note_committed(checkpoint)
+        runner.note_committed(checkpoint)
         return checkpoint
 
     def check_table(self, db: Connection, target: Target, saved: Saved) -> None:
@@ -212,15 +197,3 @@ class Claim:
         owner = one(db, f"SELECT run FROM {_state_table(target.schema)} WHERE name = $1", self._runner.name)
         if owner != self._owner_id:
             raise self._runner.replaced()
-
-    def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:
-        """Add these counts to the status once the checkpoint is known to be committed."""
-        self._pending_commit = _PendingCommit(checkpoint.offsets, counts)
-
-    def note_committed(self, checkpoint: Checkpoint) -> None:
-        """Publish the checkpoint that is committed in the database."""
-        if self._pending_commit is not None and self._pending_commit.offsets == checkpoint.offsets:
-            self._runner.count(**self._pending_commit.counts)
-        self._pending_commit = None
-        positions = {(checkpoint.topic, partition): offset for partition, offset in checkpoint.offsets.items()}
-        self._runner.note_external_commit(positions)

@@ -9,26 +9,23 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import psycopg
 
-from strandline._base.clock import monotonic
+from strandline._delivery.target import Checkpoint, TableTarget
 from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import failovers_in
-from strandline._jobs.pace import MicroBatchPace
 from strandline._sql.table_version import Bookmark
+from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _replica_ddl as ddl, _sink_state as states, _target as targets
-from strandline.postgres._database import one, quoted, reason
+from strandline.postgres._database import one, reason
 from strandline.postgres._preflight import cautions, check_permissions
 from strandline.postgres._replica import Layout, Replica
 from strandline.postgres._replica_values import Values
-from strandline.postgres._sink_state import Checkpoint
 
 if TYPE_CHECKING:
-    from strandline._jobs.arrivals import Arrivals
-    from strandline._sql.table_source import TableSource
+    from strandline._delivery.sink import BaseSinkRunner
     from strandline._sql.table_version import Changes, TableVersion
     from strandline.postgres._database import Connection
-    from strandline.postgres._sink_context import SinkContext
-    from strandline.postgres._sink_state import Saved
+    from strandline.postgres._sink_state import Claim, Saved
     from strandline.postgres._target import Column, Target
 
 
@@ -44,15 +41,15 @@ class _Counts(NamedTuple):
     rows_written: int
 
 
-class TableMicroBatchLoop:
-    """The micro-batch loop for one database connection."""
+class PostgresReplica(TableTarget):
+    """A PostgreSQL table that replicates a view or captured table, on one connection."""
 
-    def __init__(self, context: SinkContext, db: Connection, source: TableSource) -> None:
-        """Create the loop without sending a request."""
-        self._context = context
-        self._spec = context.spec
+    def __init__(self, runner: BaseSinkRunner, claim: Claim, db: Connection) -> None:
+        """Create the target without sending a request."""
+        self._runner = runner
+        self._spec = runner.spec
+        self._claim = claim
         self._db = db
-        self._source = source
         self._values = Values()
         # The table for which the checkpoint was claimed and the temporary table was created.
         self._target: Target | None = None
@@ -63,43 +60,19 @@ class TableMicroBatchLoop:
         """Release the value converter's resources."""
         self._values.close()
 
-    def run(self, arrivals: Arrivals) -> None:
-        """Replicate each new version until the run stops."""
-        context = self._context
-        pace = MicroBatchPace()
-        last_written = None
-
-        while True:
-            started_at = monotonic()
-            version = self._source.await_current()
-            if not version.is_same(last_written):
-                self._replicate(version)
-                last_written = version
-                pace.note_micro_batch(started_at, monotonic())
-            elif self._target is not None:
-                # An idle sink saves no checkpoint, so it must check explicitly whether another run has taken over.
-                context.check_claim(self._db, self._target)
-
-            context.reporter.note_success()
-            self._source.note_written(version)
-            if context.until is not None:
-                return
-
-            # Pause between micro-batches to limit CPU usage. Otherwise, wait for new records.
-            if seconds := pace.rest(monotonic()):
-                context.pause(seconds)
-            else:
-                arrivals.wait(self._source.seen_ends)
+    def keep_alive(self) -> None:
+        """Raise if another run has taken over."""
+        if self._target is not None:
+            self._claim.check(self._db, self._target)
 
     def _error(self, problem: str, statement: str | None) -> PipelineError:
         advice = "change the table or the source row" if statement is None else f"run {statement}"
-        action = f"{self._context.reporter.title} cannot write {self._spec.topic} to table {self._spec.table}"
+        action = f"{self._runner.title} cannot write {self._spec.topic} to table {self._spec.table}"
         return PipelineError(f"{action}, because {problem}: {advice}")
 
     def _prepare_target(self, version: TableVersion, types: dict[str, str]) -> Target:
         """Return the table, after checking its columns and claiming the checkpoint."""
         db = self._db
-        context = self._context
         target = targets.describe_all(db, self._spec)
         if target is None:
             raise self._error("the table does not exist", ddl.create_table(db, self._spec.table, version, types))
@@ -112,60 +85,50 @@ class TableMicroBatchLoop:
         if is_new_table:
             check_permissions(db, self._spec, target, replicas.TABLES)
             states.create_tables(db, target.schema, replicas.TABLES)
-            self._checkpoint = context.claim.acquire(db, target, partial(self._resume, version, target))
+            self._checkpoint = self._claim.acquire(db, target, partial(self._verify, version, target))
         self._check_columns(target, types)
 
         if target != self._target:
             targets.create_stage(db, target)
             self._target = target
             for message in cautions(db, self._spec, target):
-                context.reporter.log_once(message, message)
+                self._runner.log_once(message, message)
             if version.key and (statement := targets.missing_index(db, target)) is not None:
-                context.reporter.log_once(
-                    statement, f"may scan table {self._spec.table} for each change: run {statement}"
-                )
+                self._runner.log_once(statement, f"may scan table {self._spec.table} for each change: run {statement}")
 
-        context.reporter.note_begun()
+        self._runner.note_begun()
         return target
 
-    def _resume(self, version: TableVersion, target: Target, saved: Saved | None) -> Checkpoint:
+    def _verify(self, version: TableVersion, target: Target, saved: Saved | None) -> Checkpoint:
         """Return the checkpoint to continue from, and load or reset the layout that describes the sink's last write."""
         db = self._db
-        context = self._context
-        layout = replicas.load_layout(db, target.schema, context.name)
+        layout = replicas.load_layout(db, target.schema, self._runner.name)
 
         if saved is not None:
-            self._check_site(version, saved.checkpoint)
+            if version.cursor.lineage.continues(saved_id := saved.checkpoint.topic_id):
+                self._runner.check_site(version.cursor, f"table {self._spec.table}", failovers_in(saved_id))
             if saved.table_oid != target.oid and replicas.is_empty(db, target):
                 # The table was recreated and is empty, so start over as if there were no checkpoint.
                 saved = None
             else:
-                context.claim.check_table(db, target, saved)
+                self._claim.check_table(db, target, saved)
 
         if layout is None or (saved is None and layout["table_oid"] != target.oid):
-            replicas.forget(db, target.schema, context.name)
+            replicas.forget(db, target.schema, self._runner.name)
             layout = Layout(table_oid=target.oid, file=None, columns={}, key=[], digest=None)
         layout["table_oid"] = target.oid
         if saved is None:
             # Without a digest, the next write is a full snapshot.
             layout["digest"] = None
-        replicas.save_layout(db, target.schema, context.name, layout)
+        replicas.save_layout(db, target.schema, self._runner.name, layout)
         self._layout = layout
 
         if saved is not None and saved.checkpoint.topic == version.table.topic:
             return saved.checkpoint
         if saved is not None and layout["digest"] is not None:
             previous = f"previously replicated the table in topic {saved.checkpoint.topic}"
-            context.reporter.log_once("new source", f"{previous}, and is replacing those rows with {version.name}")
+            self._runner.log_once("new source", f"{previous}, and is replacing those rows with {version.name}")
         return Checkpoint(version.table.topic, version.cursor.id_to_save, dict.fromkeys(version.ends, 0), time.time())
-
-    def _check_site(self, version: TableVersion, checkpoint: Checkpoint) -> None:
-        """Fail if this cluster is no longer the primary after a failover."""
-        lineage = version.cursor.lineage
-        if lineage.continues(checkpoint.topic_id):
-            lineage.check_failovers(self._context.job, f"table {self._spec.table}", failovers_in(checkpoint.topic_id))
-            if lineage.has_failed_over(checkpoint.topic_id):
-                self._context.reporter.warn_of_failover(version.table.topic)
 
     def _retired_columns(self, target: Target, types: dict[str, str]) -> list[str]:
         """Return the columns that the sink has written, but that the source has dropped since."""
@@ -213,16 +176,15 @@ class TableMicroBatchLoop:
             # A lossy type may be intentional if the table was created that way, but a migration must not introduce one.
             if previous_source_type is not None and not ddl.is_lossy(column, previous_source_type):
                 raise self._error(problem, statement)
-        self._context.reporter.log_once(statement, f"found that {problem}. To match the source, run {statement}")
+        self._runner.log_once(statement, f"found that {problem}. To match the source, run {statement}")
 
-    def _replicate(self, version: TableVersion) -> None:
-        """Bring the table up to a version of the source, and save the checkpoint in the same transaction."""
+    def resume(self, version: TableVersion) -> Bookmark | None:
+        """Check the table against the source's columns, and return its bookmark."""
         db = self._db
-        context = self._context
-        types = self._values.types(db, version)
+        types = self._types = self._values.types(db, version)
         target = self._prepare_target(version, types)
 
-        layout = Layout(
+        layout = self._next_layout = Layout(
             table_oid=target.oid,
             file=one(db, "SELECT pg_relation_filenode($1::oid)::bigint", target.oid),
             columns={column.name: [column.number, column.staged_type, types[column.name]] for column in target.written},
@@ -230,19 +192,26 @@ class TableMicroBatchLoop:
             digest=self._layout["digest"],
         )
         # Any layout change, such as a TRUNCATE or a new column, requires a full snapshot instead of the changes.
-        bookmark = bookmark_of(self._checkpoint, layout) if layout == self._layout else None
-        changes = version.changes_since(bookmark)
+        return bookmark_of(self._checkpoint, layout) if layout == self._layout else None
+
+    def write(self, version: TableVersion, changes: Changes | None) -> None:
+        """Bring the table up to a version of the source, and save the checkpoint in the same transaction."""
+        db = self._db
+        types = self._types
+        target = self._target
+        assert target is not None
+        layout = self._next_layout
         layout["digest"] = version.bookmark().digest
         checkpoint = Checkpoint(version.table.topic, version.cursor.id_to_save, version.ends, time.time())
 
         try:
             with db.transaction():
                 # Saving the checkpoint first locks its row, and fails if another run has taken over.
-                context.claim.save(db, target, checkpoint)
-                replicas.save_layout(db, target.schema, context.name, layout)
+                self._claim.save(db, target, checkpoint)
+                replicas.save_layout(db, target.schema, self._runner.name, layout)
                 db.execute("SET CONSTRAINTS ALL DEFERRED")
                 read, written = self._write(version, target, changes, self._retired_columns(target, types))
-                context.claim.count_on_commit(checkpoint, read=read, written=written)
+                self._runner.count_on_commit(checkpoint, read=read, written=written)
         except (psycopg.DataError, psycopg.IntegrityError) as error:
             problem = f"PostgreSQL rejected a row ({reason(error)})"
             raise self._error(problem, ddl.remedy(db, target, types, error)) from error
@@ -251,12 +220,11 @@ class TableMicroBatchLoop:
 
         self._checkpoint = checkpoint
         self._layout = layout
-        context.claim.note_committed(checkpoint)
+        self._runner.note_committed(checkpoint)
 
     def _write(self, version: TableVersion, target: Target, changes: Changes | None, retired: list[str]) -> _Counts:
         """Apply the changes, or a snapshot if they are `None`."""
-        context = self._context
-        replica = Replica(self._db, context.name, target)
+        replica = Replica(self._db, self._runner.name, target)
         written = 0
 
         if changes is not None and changes.deleted_keys is not None:
@@ -269,10 +237,10 @@ class TableMicroBatchLoop:
 
         records = version.snapshot() if changes is None else changes.upserts
         for texts in self._values.rows(version, target, records):
-            context.pause(0)
+            self._runner.pause(0)
             replica.stage(texts)
             written += texts.num_rows
-            context.reporter.newest = newest_rows(texts)
+            self._runner.newest = newest_rows(texts)
 
         if changes is not None:
             replica.upsert_staged(retired)
@@ -284,5 +252,5 @@ class TableMicroBatchLoop:
         if self._layout["digest"] is None and (count := replica.other_rows()) > 0:
             kept = f"keeps the rows of table {self._spec.table} that {version.name} lacks ({count:,} found)"
             advice = f"If they are stale, stop the sink and run TRUNCATE {quoted(target.schema, target.name)}"
-            context.reporter.log_once("other rows", f"{kept}, because it has not written them. {advice}")
+            self._runner.log_once("other rows", f"{kept}, because it has not written them. {advice}")
         return _Counts(records_read=written, rows_written=written)

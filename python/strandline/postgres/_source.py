@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from strandline._sql.tables import quoted
 from strandline.postgres._catalog import GENERATED, cannot_capture
-from strandline.postgres._database import one, quoted
+from strandline.postgres._database import one
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

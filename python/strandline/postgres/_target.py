@@ -15,13 +15,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 
+from strandline._base.arrow import integer
+from strandline._delivery.batch import DELETED
 from strandline._sql.capture_state import TIMESTAMP
+from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
-from strandline.postgres._database import one, quoted, table_name
+from strandline.postgres._database import one, table_name
 
 if TYPE_CHECKING:
+    from strandline._delivery.specs import SinkSpec
     from strandline.postgres._database import Connection
-    from strandline.postgres._specs import SinkSpec
 
 STAGE = "pg_temp.strandline_stage"
 _COPIED_ROWS = 16_384
@@ -161,16 +164,17 @@ def copy_rows(db: Connection, destination: str, rows: pa.Table) -> None:
 def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: bool) -> psycopg.Error | None:
     """Write the rows atomically under a savepoint, and return the error if any row is invalid.
 
-    The rows have the columns `c0`, `c1` and so on, `deleted`, and the sequence number `turn`. Bisecting for an invalid
-    row makes many small writes, so each write uses as few round trips as possible.
+    The rows have the written columns and `DELETED`. Bisecting for an invalid row makes many small writes, so each write
+    uses as few round trips as possible.
     """
-    staged = [f"c{index}" for index in range(len(target.written))]
+    staged = [column.name for column in target.written]
     try:
         db.execute("SAVEPOINT part")
         statements = []
         if target.is_staged:
-            copy_rows(db, STAGE, rows.select([*staged, "deleted", "turn"]))
-            statements = _from_stage(target, has_deletes=bool(pc.any(rows["deleted"]).as_py()))
+            turns = pc.cumulative_sum(pa.repeat(integer(1), rows.num_rows))
+            copy_rows(db, STAGE, rows.select([*staged, DELETED]).append_column("turn", turns))
+            statements = _from_stage(target, has_deletes=bool(pc.any(rows[DELETED]).as_py()))
             if not is_last:
                 # Empty the staging table for the next write in this transaction.
                 statements.append(f"DELETE FROM {STAGE}")

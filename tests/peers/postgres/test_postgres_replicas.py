@@ -16,7 +16,7 @@ from strandline._sql import job_tables
 from strandline.export._delta_store import DeltaStore
 from strandline.postgres._replica import Replica
 from strandline.postgres._rowfile import RowFile
-from strandline.postgres._sink_state import Claim
+from strandline.postgres._sink import SinkRunner
 from support.advice import failure, follow_reset, statement_in
 from support.captures import Case
 from support.lakes import delta_rows
@@ -79,7 +79,7 @@ def test_replicas_survive_random_writes_migrations_and_crashes(
 ) -> None:
     rng = random.Random(seed)
     methods = [(StateLog, "commit"), (DeltaStore, "merge"), (DeltaStore, "replace")]
-    crashes = Crashes(monkeypatch, seed, *methods, (Replica, "upsert_staged"), (Claim, "note_committed"))
+    crashes = Crashes(monkeypatch, seed, *methods, (Replica, "upsert_staged"), (SinkRunner, "note_committed"))
     db = small.db
     sink = sink_of(small)
     export = export_of(small, tmp_path)

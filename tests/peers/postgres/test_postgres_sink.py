@@ -13,9 +13,11 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._delivery import text_reader as rows
+from strandline._delivery.target import Checkpoint
 from strandline._jobs.run import Run
-from strandline.postgres import _rows as rows, _target as target
-from strandline.postgres._sink_state import Checkpoint, Claim
+from strandline.postgres import _target as target
+from strandline.postgres._sink import SinkRunner
 from support.advice import failure, follow_reset, statement_in
 from support.postgres import PASSWORD, Database
 from support.schemas import avro, record
@@ -324,14 +326,14 @@ def test_frozen_sink_stops_after_being_replaced(case: Case, monkeypatch: pytest.
 def test_commit_with_a_lost_response_is_counted_once(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
     case.db("CREATE TABLE t (id int)")
     case.send({"id": 1})
-    count = Claim.note_committed
+    count = SinkRunner.note_committed
 
-    def losing(claim: Claim, _checkpoint: Checkpoint) -> None:
-        if claim._pending_commit is not None:
-            monkeypatch.setattr(Claim, "note_committed", count)
+    def losing(runner: SinkRunner, _checkpoint: Checkpoint) -> None:
+        if runner._pending_commit is not None:
+            monkeypatch.setattr(SinkRunner, "note_committed", count)
             raise psycopg.OperationalError("the connection is lost")
 
-    monkeypatch.setattr(Claim, "note_committed", losing)
+    monkeypatch.setattr(SinkRunner, "note_committed", losing)
     assert (case.run().written, case.rows()) == (1, [(1,)])
 
 

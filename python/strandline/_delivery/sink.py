@@ -1,0 +1,293 @@
+"""The rules for writing a topic to a table, in any database that stores the checkpoint together with the rows."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from contextlib import suppress
+from functools import partial
+from itertools import chain, groupby
+from typing import TYPE_CHECKING, cast
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from strandline import errors
+from strandline._delivery.batch import OFFSET, PARTITION, InvalidRecord, read_all, visible
+from strandline._delivery.runner import DeliveryRunner
+from strandline._delivery.target import TopicTarget
+from strandline._delivery.text_reader import Reader, chosen_fields, with_formats
+from strandline._jobs.cursor import ONLY_RETAINED
+from strandline._jobs.display import newest_rows
+from strandline._jobs.origins import failovers_in
+from strandline._jobs.status import PipelineStatus
+from strandline._jobs.topics import RECORD_COLUMNS
+from strandline._sql.upstream import upstream_of
+from strandline.errors import PipelineError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+    from strandline._delivery.batch import Batch, Reason
+    from strandline._delivery.specs import SinkSpec
+    from strandline._delivery.target import Checkpoint
+    from strandline._delivery.text_reader import TableColumns
+    from strandline._jobs.topics import Ranges
+    from strandline._sql.upstream import Upstream
+    from strandline.typing import ValueReading
+
+
+class BaseSinkRunner(DeliveryRunner[PipelineStatus]):
+    """Runs a sink."""
+
+    # The target replaces the spec when it detects a format.
+    spec: SinkSpec
+    kind = "sink"
+    # The offsets and counts of a micro-batch whose commit has not been acknowledged yet.
+    _pending_commit: tuple[dict[int, int], dict[str, int]] | None = None
+
+    @abstractmethod
+    def reset_advice(self) -> str:
+        """Return how a topic sink can start over without duplicating its rows."""
+
+    def rebuild_advice(self) -> str:
+        """Return `reset_advice` for a topic that has lost records."""
+        return f"{self.reset_advice()} ({ONLY_RETAINED})"
+
+    def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:
+        """Add these counts to the status once the checkpoint is known to be committed."""
+        self._pending_commit = checkpoint.offsets, counts
+
+    def note_committed(self, checkpoint: Checkpoint) -> None:
+        """Publish the checkpoint that is committed in the database."""
+        if self._pending_commit is not None:
+            offsets, counts = self._pending_commit
+            if offsets == checkpoint.offsets:
+                self.count(**counts)
+        self._pending_commit = None
+        self.note_external_commit({(checkpoint.topic, index): offset for index, offset in checkpoint.offsets.items()})
+
+    def upstream(self) -> Upstream | None:
+        """Return the captured table whose change events the topic contains, if there is one."""
+        return upstream_of(self.client, self.spec.topic, self.pause) if self.spec.value_format == "debezium" else None
+
+    def source_columns(self) -> list[str]:
+        """Return the columns that the sink would write, or an empty list if they are unknown."""
+        spec = self.spec
+        if spec.columns:
+            return list(spec.columns)
+
+        upstream = self.upstream()
+        if upstream is not None and upstream.columns:
+            return upstream.columns
+
+        change_columns = ["op", "source_time"] if spec.value_format == "debezium" else []
+        with suppress(errors.KafkaError, ValueError):
+            scan = self.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format))
+            return [
+                name
+                for name, content in scan._native.columns
+                if content not in RECORD_COLUMNS and name not in change_columns
+            ]
+        return []
+
+
+class SinkTarget(TopicTarget):
+    """A database table. A subclass calls `seek` from `resume`, and `write_rows` in the transaction of `write`."""
+
+    def __init__(self, runner: BaseSinkRunner) -> None:
+        """Create the target without sending a request."""
+        self.runner = runner
+        # The value of `Checkpoint.named_columns` after the last read.
+        self.named_columns: frozenset[str] | None = None
+
+    @abstractmethod
+    def describe(self) -> TableColumns:
+        """Return the table's current columns."""
+
+    @abstractmethod
+    def may_have_rows(self) -> bool:
+        """Return whether the table may contain rows."""
+
+    @abstractmethod
+    def try_to_write(self, rows: pa.Table, *, is_last: bool) -> tuple[Reason, str] | None:
+        """Write all rows, or write none and return why one is invalid. `is_last` means that no more rows follow."""
+
+    @abstractmethod
+    def write_rejected(self, records: Iterable[tuple[InvalidRecord, bytes | None]]) -> str:
+        """Store invalid records with their original values, and return the name of the table that contains them."""
+
+    def needs_reset(self, problem: str) -> PipelineError:
+        """Return the error for a checkpoint that cannot be resumed."""
+        advice = f"call reset() to start over and keep the existing rows, or {self.runner.reset_advice()}"
+        return PipelineError(f"{self.runner.title} cannot continue, because {problem}: {advice}")
+
+    def seek(self, saved: Checkpoint | None) -> Checkpoint:
+        """Validate the saved checkpoint, or create the first one, and position the cursor at it."""
+        runner = self.runner
+        spec = runner.spec
+        checkpoint = saved or runner.first_checkpoint()
+        if checkpoint.topic != spec.topic:
+            raise self.needs_reset(f"its topic changed from {checkpoint.topic} to {spec.topic}")
+        if saved is None and not spec.key and not spec.has_explicit_start and self.may_have_rows():
+            problem = f"has no checkpoint, and table {spec.table} already contains rows, which it could duplicate"
+            append = 'pass start="earliest" or start="latest" to append to it'
+            raise PipelineError(f"{runner.title} {problem}: truncate the table, pass key= to upsert, or {append}")
+
+        cursor = self.cursor = runner.new_cursor(checkpoint.topic_id)
+        runner.check_site(cursor, f"table {spec.table}", failovers_in(checkpoint.topic_id))
+        cursor.positions = cursor.rewound(checkpoint.offsets)
+        cursor.restore_epochs(checkpoint.epochs)
+        cursor.check_epochs(cursor.positions)
+        self.named_columns = checkpoint.named_columns
+        return checkpoint._replace(
+            topic_id=cursor.id_to_save,
+            offsets=cursor.positions,
+            epochs=cursor.epochs_to_save(cursor.positions),
+            first_offsets=checkpoint.first_offsets and cursor.rewound(checkpoint.first_offsets),
+        )
+
+    def read(self, unread: Ranges) -> Batch:
+        """Decode up to `batch_rows` records."""
+        runner = self.runner
+        self._table = self.describe()
+        limit = runner.spec.batch_rows
+        rows_per_partition = max(1, limit // len(unread))
+        partitions = list(unread.items())[:limit]
+        ranges = {partition: (first, min(end, first + rows_per_partition)) for partition, (first, end) in partitions}
+
+        runner.spec = with_formats(runner.spec, partial(self.cursor.scan, ranges))
+        named_columns = self._earlier_named_columns()
+        reader, batch = self._read(ranges, named_columns)
+        self._check_fields(reader)
+        self.named_columns = frozenset(named_columns) if runner.spec.columns is None else None
+        return batch._replace(possible_gaps=unread)
+
+    def read_keys(self, ranges: Ranges) -> Batch:
+        """Decode the key columns, and any that `columns` selects."""
+        self.runner.pause(0)
+        return Reader(self.runner.spec, self._table, (), self.cursor.scan).read(ranges)
+
+    def _earlier_named_columns(self) -> set[str]:
+        """Return the table's columns that the records before the checkpoint have named."""
+        if self.named_columns is not None or self.runner.spec.columns is not None:
+            return set(self.named_columns or ())
+
+        # The checkpoint does not list them, as after a run with `columns`, so read the retained records again.
+        named_columns: set[str] = set()
+        positions = self.cursor.positions
+        ranges = {index: (first, positions.get(index, 0)) for index, (first, _) in self.cursor.log()._ranges.items()}
+        for _ in read_all(lambda unread: self._read(unread, named_columns)[1], ranges):
+            self.runner.pause(0)
+        return named_columns
+
+    def _read(self, ranges: Ranges, named_columns: set[str]) -> tuple[Reader, Batch]:
+        """Read records as rows, after adding the columns that they name to `named_columns`."""
+        spec = self.runner.spec
+        while True:
+            reader = Reader(spec, self._table, named_columns, self.cursor.scan)
+            batch = reader.read(ranges)
+            new_columns = set(self._table.writable).intersection(reader.unmapped_fields) - named_columns
+            if spec.columns is not None or not new_columns:
+                return reader, batch
+            named_columns |= new_columns
+
+    def _check_selected_columns(self) -> bool:
+        """Fail if `columns` names a field that the captured table lacks. Return whether that could be checked."""
+        if self.runner.spec.columns is None or (upstream := self.runner.upstream()) is None:
+            return False
+        if missing := [field for field in chosen_fields(self.runner.spec) if field not in upstream.columns]:
+            problem = f"the captured table {upstream.title} has no column {missing[0]!r}"
+            advice = f"if it was dropped or renamed, change columns=. Its columns are {', '.join(upstream.columns)}"
+            raise PipelineError(f"{self.runner.title} has stopped, because {problem}: {advice}")
+        return True
+
+    def _check_fields(self, reader: Reader) -> None:
+        """Fail before a micro-batch that would lose a field, or write nulls for a column that no longer exists."""
+        if self.runner.spec.columns is None:
+            if lacking := self._without_dropped(reader.unmapped_fields):
+                raise reader.lacks_columns(lacking)
+        elif not self._check_selected_columns() and reader.unmapped_fields:
+            # In a topic that is not from a capture, the field may just be rare, so only warn.
+            for field in sorted(reader.empty_fields):
+                others = ", ".join(reader.unmapped_fields[:10])
+                message = f"found no value for the field {field!r} of columns=, but the records have {others}"
+                self.runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
+
+    def _without_dropped(self, fields: list[str]) -> list[str]:
+        """Exclude the fields that the captured table has dropped, because later events replace those rows."""
+        while fields and self.runner.spec.key and (upstream := self.runner.upstream()) is not None:
+            needed = [field for field in fields if field in upstream.columns]
+            if needed or not upstream.is_reading_table:
+                self.runner.report(waits_for=None)
+                return needed
+            if self.runner.until is not None:
+                break
+            self.runner.wait_for(f"the capture to read table {upstream.title}")
+        return fields
+
+    def write_rows(self, batch: Batch, checkpoint: Checkpoint) -> None:
+        """Write the valid rows and reject the others. Without ``errors="reject"``, raise on the first invalid one."""
+        runner = self.runner
+        spec = runner.spec
+        rows = batch.rows
+        if rows is not None and batch.invalid.num_rows and spec.errors == "raise":
+            # Still write the earlier rows: if the database rejects one of them, that is the first error.
+            first = next(batch.invalid_records())
+            is_earlier = pc.and_(pc.equal(rows[PARTITION], first.partition), pc.less(rows[OFFSET], first.offset))
+            rows = rows.filter(pc.or_(is_earlier, pc.less(rows[PARTITION], first.partition)))
+
+        rejected = []
+        for invalid in chain(() if rows is None else self._write_valid_rows(rows), batch.invalid_records()):
+            if spec.errors == "raise":
+                record = f"the record at offset {invalid.offset} of {spec.topic}-{invalid.partition}"
+                problem = invalid.with_advice("write such records to strandline_rejected")
+                raise PipelineError(f"{runner.title} cannot write {record} to table {spec.table}: {problem}")
+            rejected.append(invalid)
+
+        if rejected:
+            table = self.write_rejected(self._with_original_values(rejected))
+            runner.log_once("rejected", f"wrote a rejected record to {table}: {rejected[0].problem}")
+        if rows is not None:
+            runner.newest = newest_rows(visible(rows))
+        written = (0 if rows is None else rows.num_rows) + batch.invalid.num_rows - len(rejected)
+        runner.count_on_commit(checkpoint, read=batch.record_count, written=written, rejected=len(rejected))
+
+    def _write_valid_rows(self, rows: pa.Table) -> Iterator[InvalidRecord]:
+        """Write rows in order, bisecting any failed chunk to isolate and yield each invalid row."""
+        next_row = 0
+        next_chunk_rows = rows.num_rows
+        # The end of the last failed chunk, and the index after the last invalid row.
+        failed_chunk_end = after_invalid = 0
+
+        while next_row < rows.num_rows:
+            self.runner.pause(0)
+            chunk_rows = max(1, (failed_chunk_end - next_row) // 2) if next_row < failed_chunk_end else next_chunk_rows
+            chunk = rows.slice(next_row, chunk_rows)
+
+            failure = self.try_to_write(chunk, is_last=next_row + chunk.num_rows == rows.num_rows)
+            if failure is None:
+                next_row += chunk.num_rows
+                next_chunk_rows *= 2
+            elif chunk.num_rows > 1:
+                failed_chunk_end = next_row + chunk.num_rows
+            else:
+                yield InvalidRecord(chunk[PARTITION][0].as_py(), chunk[OFFSET][0].as_py(), *failure)
+                next_row += 1
+                # Assume that the next invalid row is about as far away as this one was.
+                next_chunk_rows = next_row - after_invalid
+                failed_chunk_end = after_invalid = next_row
+
+    def _with_original_values(self, rejected: list[InvalidRecord]) -> Iterator[tuple[InvalidRecord, bytes | None]]:
+        """Yield each record with its value, or `None` if compaction has removed it.
+
+        The values are read in batches, because they can be far larger than the micro-batch's selected columns.
+        """
+        for partition, group in groupby(sorted(rejected), key=lambda record: record.partition):
+            pending = {record.offset: record for record in group}
+            wanted = pa.array(list(pending))
+            scan = self.cursor.scan({partition: (min(pending), max(pending) + 1)}, columns=["offset", "value"])
+            for batch in scan.to_batches():
+                records = batch.filter(pc.is_in(batch["offset"], wanted))
+                for offset, value in zip(records["offset"].to_pylist(), records["value"], strict=True):
+                    yield pending.pop(offset), value.as_py()
+            yield from ((record, None) for record in pending.values())
