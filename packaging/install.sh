@@ -134,7 +134,7 @@ free_threaded() {
 }
 
 system() {
-  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql iproute2 procps openssh-client openssh-server) missing=()
+  local packages=(curl kcat openssl libsasl2-modules-gssapi-mit chromium chromium-driver postgresql mariadb-server-core iproute2 procps openssh-client openssh-server) missing=()
   has java || packages+=(default-jdk-headless)
   has mvn || packages+=(maven)
   [ "${1:-}" != wine ] || packages+=(wine wine64 gcc-mingw-w64-x86-64-win32)

@@ -40,7 +40,16 @@ def delete_job(client: Connected, name: str, outputs: bool, url: str | None) -> 
     if job is None:
         raise JobError(f"job {name!r} not found: jobs() lists the cluster's jobs")
 
-    if job["uses_database"]:
+    if job["uses_database"] and (dialect := job["details"].get("dialect")):
+        if url is None:
+            advice = f'pass its SQLAlchemy URL, as in delete_job({name!r}, url="{dialect}://...")'
+            raise JobError(f"sink {name!r} keeps state in its database: {advice}")
+
+        needs("sqlalchemy", "deleting this sink")
+        from strandline._sql_sink.runner import forget_sink
+
+        forget_sink(name, job, url, job["details"]["table"])
+    elif job["uses_database"]:
         job_id = JobId(job["kind"], name)
         if url is None:
             advice = f'pass the database\'s URL, as in delete_job({name!r}, url="postgresql://...")'

@@ -1007,7 +1007,7 @@ class _Connected:
         start: Position | None = None,
         batch_rows: int = 250_000,
     ) -> Sink:
-        """Create a job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
+        """Create a job that writes a topic, view or captured table to a database table, exactly once.
 
         No request is sent until the job runs.
 
@@ -1019,9 +1019,10 @@ class _Connected:
             The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
             captured table supplies its own columns and key.
         url : str
-            A libpq connection string, such as "postgresql://bi@dwh/bi".
+            A libpq connection string, such as "postgresql://bi@dwh/bi", or a SQLAlchemy URL. To use an engine,
+            construct a `Sink` directly.
         table : str
-            The target, as `table` or `schema.table`. The sink never creates or alters it.
+            The target, as `table` or `schema.table`. Only a SQLAlchemy sink creates a missing table.
         key : str or list of str, optional
             The columns of a unique index. With a key, records are upserted, and a tombstone or Debezium delete
             event deletes its row. By default each record of a topic is inserted.
@@ -1035,7 +1036,8 @@ class _Connected:
         value_format : str, default "auto"
             The format of a topic's values, such as "connect" or "debezium". "auto" reads JSON, Avro and Protobuf.
         schema : generated Protobuf class, str or dict, optional
-            The Protobuf or Avro definition of values that have no schema ID.
+            The Protobuf or Avro definition of values that have no schema ID. A SQLAlchemy sink also accepts
+            a pyarrow schema, a dict of pyarrow types or a model, as the column types of a missing table.
         key_schema : generated Protobuf class, str or dict, optional
             The Protobuf or Avro definition of keys that have no schema ID.
         errors : {"raise", "reject"}, default "raise"

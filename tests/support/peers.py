@@ -12,7 +12,7 @@ import pytest
 #: The programs that `make test-all` must not need. `unshare` needs root or user namespaces.
 PROGRAMS = {
     *("java", "javac", "keytool", "mvn", "kcat", "go", "franz-go", "chromium", "chromedriver"),
-    *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "pg_ctl", "ssh", "unshare"),
+    *("krb5kdc", "kdb5_util", "kadmin.local", "kinit", "klist", "weed", "pg_ctl", "mariadbd", "ssh", "unshare"),
 }
 #: A skip reason that contains this phrase does not fail the test in CI, because installing software would not help.
 NOT_PERMITTED = "this user is not permitted"

@@ -46,12 +46,22 @@ class BaseSinkRunner(DeliveryRunner[PipelineStatus]):
     _pending_commit: tuple[dict[int, int], dict[str, int]] | None = None
 
     @abstractmethod
+    def reset(self, start: object, *, clear: bool) -> None:
+        """Replace the checkpoint in one transaction, which stops the run that owns it."""
+
+    @abstractmethod
     def reset_advice(self) -> str:
         """Return how a topic sink can start over without duplicating its rows."""
 
     def rebuild_advice(self) -> str:
         """Return `reset_advice` for a topic that has lost records."""
         return f"{self.reset_advice()} ({ONLY_RETAINED})"
+
+    def warn_of_cleared_rows(self, deleted_rows: int) -> None:
+        """Warn that a reset has deleted rows whose writer is unknown."""
+        problem = f"deleted all rows from table {self.spec.table} ({deleted_rows:,} in total)"
+        advice = "If another writer added some of them, restore those from a database backup"
+        self.log_once("cleared", f"{problem}. {advice}")
 
     def count_on_commit(self, checkpoint: Checkpoint, **counts: int) -> None:
         """Add these counts to the status once the checkpoint is known to be committed."""

@@ -53,6 +53,7 @@ class TableColumns(NamedTuple):
     generated: list[str]
     # Converts text to what the database accepts, and flags the rows for which that is impossible.
     convert: Callable[[pa.Table], pa.Table]
+    quote: Callable[[str], str] = quoted
 
 
 class _ScanResult(NamedTuple):
@@ -257,7 +258,7 @@ class Reader:
     def lacks_columns(self, fields: list[str]) -> PipelineError:
         """Return the error for fields that have no target column."""
         spec = self.spec
-        actions = ", ".join(f"ADD COLUMN {quoted(name)} <type>" for name in fields[:10])
+        actions = ", ".join(f"ADD COLUMN {self.table.quote(name)} <type>" for name in fields[:10])
         advice = f"run ALTER TABLE {self.table.sql_name} {actions}, or choose fields with columns="
         if not self.has_change_events and {"before", "after"} <= {*fields}:
             advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice

@@ -20,6 +20,7 @@ STALL_TIMEOUT = 300.0
 
 # Maps each dependency to the modules and functions that wait for it. The outermost matching stack frame wins.
 _DEPENDENCIES = {
+    "its database": ("sqlalchemy.",),
     "PostgreSQL": ("psycopg.", "strandline.postgres._replication."),
     "its target's storage": (
         "strandline.export._delta_store.",

@@ -16,6 +16,24 @@ if TYPE_CHECKING:
 
     from strandline._sql.tables import JobTable
 
+NESTED = ("list", "array", "struct", "tuple", "map")
+
+
+def text_of(value: str, sql_type: Any, *, is_array: bool = False) -> str:
+    """Return a DuckDB expression for a value's text in a sink. `is_array` selects PostgreSQL's array syntax."""
+    if sql_type.id == "blob":
+        return rf"'\x' || hex({value})"
+
+    if is_array and sql_type.id in ("list", "array"):
+        item = text_of("item", sql_type.children[0][1])
+        literal = rf"""coalesce('"' || replace(replace({item}, '\', '\\'), '"', '\"') || '"', 'NULL')"""
+        items = f"coalesce(array_to_string([{literal} FOR item IN {value}], ','), '')"
+        return f"CASE WHEN {value} IS NOT NULL THEN '{{' || {items} || '}}' END"
+
+    if sql_type.id in NESTED:
+        return f"CAST(to_json({value}) AS VARCHAR)"
+    return f"CAST({value} AS VARCHAR)"
+
 
 class Converter:
     """Evaluates DuckDB expressions on Arrow batches."""

@@ -19,15 +19,18 @@ from strandline._base.optional import needs
 from strandline._delivery.specs import SinkSpec
 from strandline._jobs.job import BaseJob
 from strandline._jobs.status import PipelineStatus
-from strandline._schemas import plain
+from strandline._schemas import for_scan, plain
+from strandline._sql_sink import uses_sqlalchemy
 from strandline.postgres._specs import CaptureSpec
 from strandline.scan._formats import canonical
 
 if TYPE_CHECKING:
+    import sqlalchemy
+
+    from strandline._delivery.sink import BaseSinkRunner
     from strandline._jobs.registry import ListedJob
     from strandline._strandline import Client, Cluster
     from strandline.postgres._capture import CaptureRunner
-    from strandline.postgres._sink import SinkRunner
     from strandline.typing import CapturedTables, KeyReading, Position, ReadSchema, TopicName, ValueFormat
 
 __all__ = ["Capture", "Sink"]
@@ -119,9 +122,9 @@ class Capture(BaseJob[PipelineStatus]):
 
 
 class Sink(BaseJob[PipelineStatus]):
-    """A job that writes a topic, view or captured table to a PostgreSQL table, exactly once.
+    """A job that writes a topic, view or captured table to a database table, exactly once.
 
-    Create one with `Cluster.sink` or `Client.sink`. Columns are matched by name, and PostgreSQL parses each value.
+    Create one with `Cluster.sink` or `Client.sink`. Columns are matched by name.
 
     Parameters
     ----------
@@ -132,10 +135,10 @@ class Sink(BaseJob[PipelineStatus]):
     topic : str or Topic
         The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
         captured table supplies its own columns and key.
-    url : str
-        A libpq connection string, such as "postgresql://bi@dwh/bi".
+    url : str, sqlalchemy.URL or sqlalchemy.Engine
+        A libpq connection string, such as "postgresql://bi@dwh/bi", or a SQLAlchemy URL or engine.
     table : str
-        The target, as `table` or `schema.table`. The sink never creates or alters it.
+        The target, as `table` or `schema.table`. Only a SQLAlchemy sink creates a missing table.
     key : str or list of str, optional
         The columns of a unique index. With a key, records are upserted, and a tombstone or Debezium delete event
         deletes its row. By default each record of a topic is inserted.
@@ -149,7 +152,8 @@ class Sink(BaseJob[PipelineStatus]):
     value_format : str, default "auto"
         The format of a topic's values, such as "connect" or "debezium". "auto" reads JSON, Avro and Protobuf.
     schema : generated Protobuf class, str or dict, optional
-        The Protobuf or Avro definition of values that have no schema ID.
+        The Protobuf or Avro definition of values that have no schema ID. A SQLAlchemy sink also accepts a
+        pyarrow schema, a dict of pyarrow types or a model, as the column types of a missing table.
     key_schema : generated Protobuf class, str or dict, optional
         The Protobuf or Avro definition of keys that have no schema ID.
     errors : {"raise", "reject"}, default "raise"
@@ -170,7 +174,7 @@ class Sink(BaseJob[PipelineStatus]):
         client: Cluster | Client,
         name: str,
         topic: TopicName,
-        url: str,
+        url: str | sqlalchemy.URL | sqlalchemy.Engine,
         *,
         table: str = "",
         key: str | Sequence[str] | None = None,
@@ -190,14 +194,16 @@ class Sink(BaseJob[PipelineStatus]):
             raise ValueError(f"sink {name!r}: {url} is not a database URL: {advice}")
         if not table:
             raise TypeError(f"sink {name!r} needs table=, the name of the target table")
-        _check_libraries("a sink")
+        self._sqlalchemy_url = url if uses_sqlalchemy(url) else None
+        if self._sqlalchemy_url is None:
+            _check_libraries("a sink")
 
         if columns is not None and not isinstance(columns, Mapping):
             columns = {column: column for column in _as_list(columns)}
 
         key_format, _ = plain.resolve(key_format, key_schema, is_key=True)
-        value_format, _ = plain.resolve(value_format, schema)
-        if schema is not None and value_format not in plain.FORMATS:
+        value_format, declared = plain.resolve(value_format, schema)
+        if schema is not None and value_format not in plain.FORMATS and self._sqlalchemy_url is None:
             raise TypeError(
                 f"sink {name!r}: schema must be an Avro or Protobuf definition: the table defines the types"
             )
@@ -205,7 +211,8 @@ class Sink(BaseJob[PipelineStatus]):
         self._spec = SinkSpec(
             name=name,
             topic=convert.topic("topic", topic),
-            url=url,
+            url=str(url),
+            schema=None if declared is None or self._sqlalchemy_url is None else for_scan(declared),
             table=table,
             key=[] if key is None else _as_list(key),
             columns=None if columns is None else dict(columns),
@@ -227,16 +234,28 @@ class Sink(BaseJob[PipelineStatus]):
     def _client(self) -> Cluster | Client:
         return self._given_client
 
-    def _new_runner(self, until: str | None) -> SinkRunner:
+    def _new_runner(self, until: str | None) -> BaseSinkRunner:
+        if self._sqlalchemy_url is not None:
+            from strandline._sql_sink.runner import SqlSinkRunner
+
+            return SqlSinkRunner(self._spec, self._client, until, self._sqlalchemy_url)
+
         from strandline.postgres._sink import SinkRunner
 
         return SinkRunner(self._spec, self._client, until)
 
     def _delete_from_database(self, listed: ListedJob | None) -> None:
-        from strandline.postgres._cleanup import forget_sink
+        if listed is not None and not listed["uses_database"]:
+            return
 
-        if listed is None or listed["uses_database"]:
-            forget_sink(self.name, listed, self._spec.url, self._spec.table)
+        if self._sqlalchemy_url is None:
+            from strandline.postgres import _cleanup as cleanup
+
+            cleanup.forget_sink(self.name, listed, self._spec.url, self._spec.table)
+        else:
+            from strandline._sql_sink.runner import forget_sink
+
+            forget_sink(self.name, listed, self._sqlalchemy_url, self._spec.table)
 
     def _reads(self) -> set[str]:
         return {self._spec.topic}

@@ -8,7 +8,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._sql.capture_state import BYTEA
-from strandline._sql.table_values import Converter
+from strandline._sql.table_values import NESTED, Converter, text_of
 from strandline._sql.tables import quoted
 
 if TYPE_CHECKING:
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from strandline.postgres._database import Connection
     from strandline.postgres._target import Target
 
-_NESTED = ("list", "array", "struct", "tuple", "map")
 # Keyed by DuckDB type ID. Any other type becomes text.
 _POSTGRES_TYPES = {
     **{name: name for name in ("boolean", "smallint", "integer", "bigint", "date", "interval", "uuid")},
@@ -27,7 +26,7 @@ _POSTGRES_TYPES = {
     **dict.fromkeys(("timestamp", "timestamp_s", "timestamp_ms"), "timestamp without time zone"),
     **dict.fromkeys(("tinyint", "utinyint"), "smallint"),
     **dict.fromkeys(("ubigint", "hugeint", "uhugeint", "bignum"), "numeric"),
-    **dict.fromkeys(_NESTED, "jsonb"),
+    **dict.fromkeys(NESTED, "jsonb"),
     "usmallint": "integer",
     "uinteger": "bigint",
     "float": "real",
@@ -47,22 +46,6 @@ def _postgres_type(sql_type: Any) -> str:
     if str(sql_type) == "JSON":
         return "jsonb"
     return _POSTGRES_TYPES.get(sql_type.id, "text")
-
-
-def _text_of(value: str, sql_type: Any, *, is_array: bool = False) -> str:
-    """Return a DuckDB expression for the text that PostgreSQL parses into the same value."""
-    if sql_type.id == "blob":
-        return rf"'\x' || hex({value})"
-
-    if is_array and sql_type.id in ("list", "array"):
-        item = _text_of("item", sql_type.children[0][1])
-        literal = rf"""coalesce('"' || replace(replace({item}, '\', '\\'), '"', '\"') || '"', 'NULL')"""
-        items = f"coalesce(array_to_string([{literal} FOR item IN {value}], ','), '')"
-        return f"CASE WHEN {value} IS NOT NULL THEN '{{' || {items} || '}}' END"
-
-    if sql_type.id in _NESTED:
-        return f"CAST(to_json({value}) AS VARCHAR)"
-    return f"CAST({value} AS VARCHAR)"
 
 
 class Values:
@@ -124,7 +107,7 @@ class Values:
             if table.captured is None:
                 sql_type = self._converter.sql_type(table, source)
                 value = f"CAST({quoted(column.name)} AS {sql_type})"
-                expressions[column.name] = _text_of(value, sql_type, is_array=column.is_array)
+                expressions[column.name] = text_of(value, sql_type, is_array=column.is_array)
             elif table.captured.postgres_type(source)[0] == BYTEA:
                 # Add the hex prefix if it is missing. Only domains over bytea are captured with it.
                 columns[column.name] = pc.replace_substring_regex(rows[source], r"^(?:\\x)?", r"\\x")

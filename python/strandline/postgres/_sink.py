@@ -103,9 +103,7 @@ class SinkRunner(DatabaseRunner, BaseSinkRunner):
                     states.insert(db, schema, self.name, unowned)
 
         if deleted_rows:
-            problem = f"deleted all rows from table {self.spec.table} ({deleted_rows:,} in total)"
-            advice = "If another writer added some of them, restore those from a database backup"
-            self.log_once("cleared", f"{problem}. {advice}")
+            self.warn_of_cleared_rows(deleted_rows)
         self.note_reset()
 
     def _must_allow_appending(self, db: Connection) -> bool:

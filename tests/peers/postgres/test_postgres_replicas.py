@@ -9,6 +9,7 @@ from typing import Any
 import psycopg.rows
 import pyarrow as pa
 import pytest
+import sqlalchemy
 
 import strandline as sl
 from strandline._jobs.log import StateLog
@@ -394,3 +395,14 @@ def test_a_new_source_replaces_the_rows_with_a_warning(small: Case, caplog: pyte
         sink_of(small, f"views.{other}").run(until="latest")
     assert small.db("SELECT id FROM copy") == [(2,)]
     assert caplog.text.count(f"previously replicated the table in topic {small.name}_view") == 1
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgresql"])
+def test_a_sqlalchemy_sink_follows_a_captured_table(small: Case, tmp_path: Path, database: str) -> None:
+    url = f"sqlite:///{tmp_path}/db" if database == "sqlite" else small.url.replace("://", "+psycopg://")
+    sink = small.cluster.sink(f"{small.name}-copy", f"{small.name}.t", url, table="copy")
+    sink.run(until="latest")
+    small.after("DELETE FROM t WHERE id = 1; UPDATE t SET v = 5; INSERT INTO t VALUES (3, NULL)")
+    sink.run(until="latest")
+    with sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool).connect() as db:
+        assert db.exec_driver_sql("SELECT * FROM copy ORDER BY id").all() == [(2, 5), (3, None)]

@@ -77,7 +77,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     # unions; the modules that import Ray or Spark; cached functions; classes defined inside functions; `NoneType`; a
     # union in a tuple; and a named tuple subclass.
     allowed = tmp_path / "allowed"
-    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl)|\w+\.\w+\.pa|_sql\.view_tables\._types"
+    names = r"[\w.]+\.(dask|duckdb|pandas|polars|pyarrow|pc|pl|sqlalchemy)|\w+\.\w+\.pa|_sql\.view_tables\._types"
     names += r"|scan\._(ray|spark)_source.*"
     names += r"|scan\._conversions\.(DTypeLike|NDArray)"
     names += r"|typing\.(Format|FrameKind|ValueFormat|KeyReading|ValueReading)"
@@ -90,7 +90,7 @@ def test_the_stubs_match_the_extension_module(tmp_path: Path) -> None:
     names += rf"|.+\.__type_params__|(?!_strandline\.)[\w.]+\.({private_aliases})"
     allowed.write_text(rf"strandline\.({names})")
     # Skip these libraries: the stub's signatures do not depend on their types, and analyzing them takes a minute.
-    libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray"
+    libraries = "_pytest,cloudpickle,dask,duckdb,numpy,pandas,polars,pyarrow,pyspark,pytest,ray,sqlalchemy"
     config = tmp_path / "mypy.ini"
     config.write_text(
         f"[mypy]\npython_version = 3.14\n[mypy-{libraries.replace(',', '.*,')}.*]\n"
