@@ -79,6 +79,7 @@ nav:
       - stream-processing/exports.md
       - stream-processing/postgresql-cdc.md
       - stream-processing/postgresql-sinks.md
+      - stream-processing/custom-sinks.md
       - stream-processing/iceberg-tables.md
       - stream-processing/running-jobs.md
   - Deployment:

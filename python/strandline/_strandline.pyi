@@ -41,6 +41,7 @@ from strandline.queue import AsyncQueue, Queue
 from strandline.results import Differences, Hits, Jobs, Metrics, Requests
 from strandline.scan import Preview, Progress, Scan
 from strandline.stream import Stream
+from strandline.targets import Target
 from strandline.types import (
     Acl,
     ClusterDescription,
@@ -877,7 +878,7 @@ class _Connected:
         self,
         name: str,
         topic: TopicName,
-        target: PathName,
+        target: PathName | Target,
         *,
         format: Literal["parquet", "delta"] = "parquet",
         schema: ReadSchema | None = None,
@@ -904,8 +905,9 @@ class _Connected:
         topic : str or Topic
             The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
             captured table supplies its own columns, types and key, and requires `format="delta"`.
-        target : path-like
-            A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+        target : path-like or strandline.targets.Target
+            A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`, or a custom
+            target.
         format : {"parquet", "delta"}, default "parquet"
             The output format. Delta requires the `delta` extra.
         schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional

@@ -25,6 +25,7 @@ _DEPENDENCIES = {
     "its target's storage": (
         "strandline.export._delta_store.",
         "strandline.export._parquet.",
+        "strandline.export._custom.",
         "strandline.export._runner._check_target",
     ),
     "its query": ("strandline.pipeline._query.", "strandline.view._database.", "strandline.view._live_query.run"),

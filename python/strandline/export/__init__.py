@@ -15,6 +15,7 @@ from strandline._jobs.status import JobStatus
 from strandline._schemas import for_scan, plain
 from strandline.export._specs import ExportSpec, TimePart
 from strandline.scan._formats import canonical
+from strandline.targets import Target
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -81,8 +82,10 @@ def hour(column: str) -> TimePart:
     return TimePart(column, "hour")
 
 
-def _location(target: PathName) -> str:
-    """Return an object store URL, or the absolute path of a directory."""
+def _location(target: PathName | Target) -> str:
+    """Return an object store URL, the absolute path of a directory, or the label of a custom target."""
+    if isinstance(target, Target):
+        return f"custom:{type(target).__name__}"
     if isinstance(target, str) and target.startswith("file://"):
         target = url2pathname(urlsplit(target).path)
     if isinstance(target, str) and "://" in target:
@@ -104,8 +107,8 @@ class Export(BaseJob[JobStatus]):
     topic : str or Topic
         The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
         captured table supplies its own columns, types and key, and requires `format="delta"`.
-    target : path-like
-        A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+    target : path-like or strandline.targets.Target
+        A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`, or a custom target.
     format : {"parquet", "delta"}, default "parquet"
         The output format. Delta requires the `delta` extra.
     schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
@@ -161,7 +164,7 @@ class Export(BaseJob[JobStatus]):
         client: Cluster | Client,
         name: str,
         topic: TopicName,
-        target: PathName,
+        target: PathName | Target,
         *,
         format: Literal["parquet", "delta"] = "parquet",
         schema: ReadSchema | None = None,
@@ -179,6 +182,9 @@ class Export(BaseJob[JobStatus]):
     ) -> None:
         """Validate the arguments without sending a request."""
         needs("pyarrow.parquet", "an export", refuses_older=True)
+        custom = target if isinstance(target, Target) else None
+        if custom is not None and format != "parquet":
+            raise ValueError(f"export {name!r}: a custom target has no format: remove format=")
         if format == "delta":
             needs("deltalake", 'format="delta"')
 
@@ -200,7 +206,8 @@ class Export(BaseJob[JobStatus]):
             name=name,
             topic=convert.topic("topic", topic),
             target=_location(target),
-            format=format,
+            format=format if custom is None else "custom",
+            custom=custom,
             partition_by=list(partition_by or ()),
             key=[] if key is None else convert.names("key", key),
             every=convert.duration("every", every),

@@ -18,6 +18,7 @@ from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
 from strandline._jobs.runner import LOG
 from strandline._jobs.status import JobStatus
+from strandline.export._custom import CustomTarget
 from strandline.export._files import files_of
 from strandline.export._specs import FORMAT, layout_of
 from strandline.export._target import Overtaken, UnclassifiedFailure
@@ -73,6 +74,11 @@ class ExportRunner(DeliveryRunner[JobStatus]):
 
     def new_table_source(self) -> TableSource:
         """Return the source table, which requires Delta."""
+        if self.spec.custom is not None:
+            problem = f"{self.spec.topic} is a view or captured table, and a custom target accepts only a topic"
+            raise self.job.error(
+                f"{self.title} cannot run, because {problem}: pass the topic that stores it, with key="
+            )
         if self.spec.format != "delta":
             problem = f"{self.spec.topic} is a table with updates and deletes, and a Parquet directory is append-only"
             raise self.job.error(f'{self.title} cannot run, because {problem}: pass format="delta"')
@@ -96,6 +102,8 @@ class ExportRunner(DeliveryRunner[JobStatus]):
         if isinstance(cause, UnclassifiedFailure):
             self._unclassified_failures += 1
             return self._unclassified_failures <= _RETRIES
+        if self.spec.custom is not None and isinstance(cause, ConnectionError | TimeoutError):
+            return True
         if isinstance(error, errors.JobError) and self.spec.is_in_cloud and isinstance(cause, OSError):
             return not isinstance(cause, PermissionError | FileNotFoundError)
         return isinstance(error, Overtaken) or super().is_retriable(error)
@@ -109,7 +117,7 @@ class ExportRunner(DeliveryRunner[JobStatus]):
         with self._as_job_errors():
             if self.spec.format == "delta":
                 self.open_output()
-            else:
+            elif self.spec.custom is None:
                 files_of(self.spec).names()
 
     def check_target(self, is_table: bool | None) -> None:
@@ -150,7 +158,9 @@ class ExportRunner(DeliveryRunner[JobStatus]):
             yield DeltaReplica(self, log, converter)
 
     def open_output(self, output_format: str | None = None) -> Target:
-        """Open the directory or Delta table, importing only the library that its format needs."""
+        """Open the output, importing only the library that its format needs."""
+        if self.spec.custom is not None:
+            return CustomTarget(self.spec, self, self.spec.custom)
         if (output_format or self.spec.format) == "delta":
             from strandline.export._delta import DeltaTarget
 
@@ -194,6 +204,9 @@ class ExportRunner(DeliveryRunner[JobStatus]):
         restart = None if first is None else first_state(self.spec, first)
 
         with self._as_job_errors():
+            if clear and self.spec.custom is not None:
+                # This raises, which must happen before the checkpoint is discarded.
+                self.open_output().clear(None, [])
             # This rejects the state of another kind of job.
             saved = FORMAT.last(self.job, self.client) or {}
             # A topic export may share its Delta table with other writers, but a replica must own its table.

@@ -11,6 +11,7 @@ from strandline._jobs.log import State, StateFormat
 
 if TYPE_CHECKING:
     from strandline._jobs.cursor import SavedEpochs
+    from strandline.targets import Target
 
 # After N failovers of the source topic, an export's micro-batch numbers start at N times this value.
 MICRO_BATCHES_PER_FAILOVER = 10**10
@@ -40,17 +41,26 @@ class ExportSpec(DeliverySpec):
     format: str
     partition_by: list[str | TimePart]
     storage_options: dict[str, str] = field(repr=False)
+    # A user's target. Then `format` is "custom", and `target` is the name of its class.
+    custom: Target | None = None
 
     def __post_init__(self) -> None:
         """Reject invalid combinations."""
         self.job.check_name()
         problems = [
-            (self.format not in ("parquet", "delta"), f'format is {self.format!r}: it must be "parquet" or "delta"'),
-            (bool(self.key) and self.format != "delta", 'key requires format="delta": Parquet exports are append-only'),
+            (
+                self.format not in ("parquet", "delta") and self.custom is None,
+                f'format is {self.format!r}: it must be "parquet" or "delta"',
+            ),
+            (
+                bool(self.key) and self.format == "parquet",
+                'key requires format="delta": Parquet exports are append-only',
+            ),
             (
                 self.value_format in ("json-list", "connect") and self.schema is None,
                 f'value_format="{self.value_format}" requires schema=, because exports do not infer schemas',
             ),
+            (bool(self.partition_by) and self.custom is not None, "a custom target does not support partition_by"),
             (self.every <= 0, f"every is {self.every:g} s: expected a positive interval"),
             (len({*self.partition_columns}) < len(self.partition_columns), "partition_by names a column twice"),
             (bool(self.storage_options) and not self.is_in_cloud, "storage_options requires a URL as the target"),

@@ -286,8 +286,9 @@ macro_rules! creates_jobs {
             /// topic : str or Topic
             ///     The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
             ///     captured table supplies its own columns, types and key, and requires `format="delta"`.
-            /// target : path-like
-            ///     A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`.
+            /// target : path-like or strandline.targets.Target
+            ///     A local directory, `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX` or `az://CONTAINER/PREFIX`, or a custom
+            ///     target.
             /// format : {"parquet", "delta"}, default "parquet"
             ///     The output format. Delta requires the `delta` extra.
             /// schema : pyarrow.Schema, dict of str to pyarrow.DataType, pydantic model or dataclass, optional
