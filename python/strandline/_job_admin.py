@@ -53,7 +53,7 @@ def delete_job(client: Connected, name: str, outputs: bool, url: str | None) -> 
         job_id = JobId(job["kind"], name)
         if url is None:
             advice = f'pass the database\'s URL, as in delete_job({name!r}, url="postgresql://...")'
-            raise JobError(f"{job_id.title} keeps state in PostgreSQL: {advice}")
+            raise JobError(f"{job_id.title} keeps state in a database: {advice}")
 
         needs("psycopg", f"deleting a {job_id.kind}")
         from strandline.postgres import _cleanup as cleanup

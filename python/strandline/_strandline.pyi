@@ -996,7 +996,7 @@ class _Connected:
         self,
         name: str,
         topic: TopicName,
-        url: str,
+        url: Any,
         *,
         table: str,
         key: str | Sequence[str] | None = None,
@@ -1020,9 +1020,8 @@ class _Connected:
         topic : str or Topic
             The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
             captured table supplies its own columns and key.
-        url : str
-            A libpq connection string, such as "postgresql://bi@dwh/bi", or a SQLAlchemy URL. To use an engine,
-            construct a `Sink` directly.
+        url : str, sqlalchemy.URL or sqlalchemy.Engine
+            A libpq connection string, such as "postgresql://bi@dwh/bi", or a SQLAlchemy URL or engine.
         table : str
             The target, as `table` or `schema.table`. Only a SQLAlchemy sink creates a missing table.
         key : str or list of str, optional

@@ -56,7 +56,7 @@ enum Action {
         /// Also delete the job's output topics, unless they held records before the job (never files or database tables)
         #[arg(long)]
         outputs: bool,
-        /// The PostgreSQL URL of a capture or sink (requires the Python package)
+        /// The database URL of a capture or sink (requires the Python package)
         #[arg(long)]
         url: Option<String>,
     },
@@ -129,7 +129,7 @@ async fn delete(admin: &Admin, name: &str, outputs: bool) -> Result<(), Failure>
     let deletion = admin.plan_job_deletion(name, outputs).await?.ok_or_else(|| not_found(name))?;
     if deletion.job.uses_database {
         let kind = &deletion.job.report.kind;
-        return Err(format!("{kind} {name:?} keeps state in PostgreSQL: pass the database's URL with --url").into());
+        return Err(format!("{kind} {name:?} keeps state in a database: pass the database's URL with --url").into());
     }
     Ok(admin.delete_job(deletion).await?)
 }

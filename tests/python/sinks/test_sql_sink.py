@@ -162,7 +162,7 @@ def test_an_engine_must_use_transactions(case: Case) -> None:
     case.send({"id": 1})
     autocommit = case.engine.execution_options(isolation_level="AUTOCOMMIT")
     failure(sl.Sink(case.cluster, case.name, case.name, autocommit, table="t", schema=IDS), "without AUTOCOMMIT")
-    sl.Sink(case.cluster, case.name, case.name, case.engine, table="t").run(until="latest")
+    case.cluster.sink(case.name, case.name, case.engine, table="t").run(until="latest")
     assert case.rows() == [(1,)]
 
 

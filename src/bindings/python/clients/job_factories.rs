@@ -411,9 +411,8 @@ macro_rules! creates_jobs {
             /// topic : str or Topic
             ///     The source: a topic, a view (`"views.NAME"`) or a captured table (`"CAPTURE.TABLE"`). A view or
             ///     captured table supplies its own columns and key.
-            /// url : str
-            ///     A libpq connection string, such as "postgresql://bi@dwh/bi", or a SQLAlchemy URL. To use an engine,
-            ///     construct a `Sink` directly.
+            /// url : str, sqlalchemy.URL or sqlalchemy.Engine
+            ///     A libpq connection string, such as "postgresql://bi@dwh/bi", or a SQLAlchemy URL or engine.
             /// table : str
             ///     The target, as `table` or `schema.table`. Only a SQLAlchemy sink creates a missing table.
             /// key : str or list of str, optional
@@ -469,7 +468,7 @@ macro_rules! creates_jobs {
                 slf: &Bound<'py, Self>,
                 name: &str,
                 topic: &Bound<'py, PyAny>,
-                url: &str,
+                url: &Bound<'py, PyAny>,
                 options: Option<&Bound<'py, PyDict>>,
             ) -> PyResult<Bound<'py, PyAny>> {
                 strandline_python_names::postgres::Sink.call_with(slf.py(), (slf, name, topic, url), options)
