@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
 # The characters available to the text columns of a primary key. InnoDB limits an index to 3072 bytes.
 _KEY_LENGTH = 700
-# The number of decimal digits that a double always preserves.
-_DOUBLE_DIGITS = 15
 TEXT = sa.Text().with_variant(mysql.LONGTEXT(), *MYSQL)
 BYTES = sa.LargeBinary().with_variant(mysql.LONGBLOB(), *MYSQL)
 
@@ -35,10 +33,7 @@ def column_type(data_type: pa.DataType, dialect: sa.Dialect, key_length: int | N
         return sa.BigInteger()
     if types.is_floating(data_type):
         return sa.Double()
-    # SQLite stores a decimal as an integer or a double, so it needs text for a long fraction.
-    if types.is_decimal(data_type) and (
-        dialect.name != "sqlite" or not data_type.scale or data_type.precision <= _DOUBLE_DIGITS
-    ):
+    if types.is_decimal(data_type):
         return sa.Numeric(data_type.precision, data_type.scale)
     if types.is_date(data_type):
         return sa.Date()
@@ -53,7 +48,7 @@ def column_type(data_type: pa.DataType, dialect: sa.Dialect, key_length: int | N
     return sa.VARBINARY(key_length) if is_bytes else sa.String(key_length)
 
 
-def create(db: sa.Connection, name: str, schema: str | None, columns: Iterable[sa.Column[Any]]) -> None:
+def create(db: sa.Connection, name: str, schema: str | None, columns: Iterable[sa.schema.SchemaItem]) -> None:
     """Create a table unless it exists. Its keys are case-sensitive, as they are in a topic."""
     options: dict[str, Any] = {}
     if db.dialect.name in MYSQL:
@@ -73,11 +68,14 @@ def create(db: sa.Connection, name: str, schema: str | None, columns: Iterable[s
                 raise
 
 
-def columns_for(fields: pa.Schema, key: list[str], dialect: sa.Dialect) -> list[sa.Column[Any]]:
-    """Return the columns of a table with these fields and this primary key."""
-    columns: list[sa.Column[Any]] = []
+def columns_for(
+    fields: pa.Schema, key: list[str], dialect: sa.Dialect, *, allows_null_keys: bool = False
+) -> list[sa.schema.SchemaItem]:
+    """Return the columns and the key constraint of a table. A primary key cannot contain nulls."""
+    columns: list[sa.schema.SchemaItem] = []
     for field in fields:
-        is_key = field.name in key
-        sql_type = column_type(field.type, dialect, _KEY_LENGTH // len(key) if is_key else None)
-        columns.append(sa.Column(field.name, sql_type, primary_key=is_key, autoincrement=False))
+        sql_type = column_type(field.type, dialect, _KEY_LENGTH // len(key) if field.name in key else None)
+        columns.append(sa.Column(field.name, sql_type, autoincrement=False))
+    if key:
+        columns.append(sa.UniqueConstraint(*key) if allows_null_keys else sa.PrimaryKeyConstraint(*key))
     return columns

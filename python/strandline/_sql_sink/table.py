@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from itertools import groupby, islice
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 import sqlalchemy as sa
@@ -77,8 +78,9 @@ class Table:
         """Inspect the table, and reject one that is not transactional or lacks a unique index on the key."""
         self._db = db
         self._key = key
+        self._title = f"sink {spec.name!r}"
         self.name = TableName.parse(spec.table)
-        self.name.check_transactional(db, f"sink {spec.name!r}")
+        self.name.check_transactional(db, self._title)
 
         inspector = sa.inspect(db)
         columns = inspector.get_columns(*self.name)
@@ -119,6 +121,10 @@ class Table:
         columns = []
         problems: dict[int, str] = {}
         for name in texts.column_names:
+            if dialect.name == "sqlite" and isinstance(self.types[name], sa.types.NullType):
+                problem = f"column {name} of table {self.name.name} has no type, so SQLite would store numbers as text"
+                raise PipelineError(f"{self._title} cannot run, because {problem}: recreate the table with types")
+
             values, column_problems = parse_column(texts[name], self.types[name], dialect)
             columns.append(values)
             for index, problem in column_problems.items():
@@ -133,10 +139,14 @@ class Table:
 
         statements = _Statements(self._db, self.name, names, self._key)
         upsert = statements.upsert(has_other_unique_keys=self._has_other_unique_keys)
+        key_columns = [map(itemgetter(names.index(name)), rows) for name in self._key]
+        has_null_key = (None in key for key in zip(*key_columns, strict=True))
         remaining = iter(rows)
-        for is_deletion, run in groupby(is_deleted):
+        for (is_deletion, is_null), run in groupby(zip(is_deleted, has_null_key, strict=True)):
             run_rows = list(islice(remaining, len(list(run))))
-            if is_deletion:
+            if is_null:
+                statements.write_null_keys(run_rows, is_deletion=is_deletion)
+            elif is_deletion:
                 statements.delete.run(run_rows)
             elif upsert is not None:
                 upsert.run(run_rows)
@@ -195,6 +205,22 @@ class _Statements:
 
     def _compile(self, statement: sa.ClauseElement) -> _Statement:
         return _Statement(self._db, statement, len(self._values))
+
+    def write_null_keys(self, rows: list[Row], *, is_deletion: bool) -> None:
+        """Upsert or delete rows whose key contains a null, which neither `=` nor a unique index matches."""
+        matches_key = [column.is_not_distinct_from(self._values[column.key]) for column in self._key]
+        if is_deletion:
+            self._compile(self._table.delete().where(*matches_key)).run(rows)
+            return
+
+        assignments = {name: self._values[name] for name in self._assigned}
+        update = self._compile(self._table.update().where(*matches_key).values(assignments))
+        for row in rows:
+            if update.run([row]):
+                continue
+            self.insert.run([row])
+            if not update.run([row]):
+                raise ValueError("the table replaces a null key with a generated value")
 
     def upsert(self, *, has_other_unique_keys: bool) -> _Statement | None:
         """Return a single statement that upserts by key, if the database has one."""

@@ -70,7 +70,9 @@ class SqlReplica(TableTarget):
         with db.begin():
             is_missing = not self._name.exists(db)
         if is_missing:
-            ddl.create(db, *self._name, ddl.columns_for(self._fields(version), version.key, db.dialect))
+            # GROUP BY gives a view a row with a null key.
+            columns = ddl.columns_for(self._fields(version), version.key, db.dialect, allows_null_keys=True)
+            ddl.create(db, *self._name, columns)
 
         with db.begin():
             table = self._table = Table(db, self._spec, version.key)
@@ -159,7 +161,7 @@ class SqlReplica(TableTarget):
                 key = ", ".join(f"{name}={texts[name][index].as_py()!s:.100}" for name in version.key)
                 raise self._error(f"{problem} (in the row with {key})" if key else problem)
 
-            if changes is None:
+            if changes is None and not any(texts[name].null_count for name in version.key):
                 self._table.insert(texts.column_names, rows)
             else:
                 self._table.write(texts.column_names, rows, [False] * len(rows))

@@ -254,3 +254,28 @@ def test_sink_follows_a_view(case: Case) -> None:
     sink.reset()
     assert sink.run(until="latest").written == 2
     assert case.rows() == [("b", 4), ("c", 3)]
+
+
+@each_database
+def test_a_replica_keeps_one_row_for_a_null_key_and_compares_decimals_as_numbers(case: Case) -> None:
+    total = "sum(n::DECIMAL(10, 2))"
+    query = f"SELECT page, {total} AS total FROM {case.name} GROUP BY page HAVING {total} > 0"
+    view = case.cluster.view(f"{case.name}_totals", query, key="page")
+    sink = case.cluster.sink(case.name + "-out", f"views.{view.name}", case.url, table="t")
+
+    def replicate(*changes: tuple[str | None, float]) -> list[tuple[Any, ...]]:
+        case.send(*({"page": page, "n": n} for page, n in changes))
+        view.run(until="latest")
+        sink.run(until="latest")
+        return case.sql("SELECT * FROM t ORDER BY total")
+
+    assert replicate(("a", 9.5), (None, 100.0)) == [("a", 9.5), (None, 100)]
+    assert replicate((None, 1.0)) == [("a", 9.5), (None, 101)]
+    assert replicate((None, -101.0)) == [("a", 9.5)]
+
+
+def test_a_column_without_a_type_is_rejected(case: Case) -> None:
+    case.create("id PRIMARY KEY")
+    case.send({"id": 1})
+    failure(case.sink(key="id"), "column id of table t has no type")
+    assert case.rows() == []
