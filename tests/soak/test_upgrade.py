@@ -132,7 +132,7 @@ def test_a_broker_only_node_receives_metadata_throughout_an_upgrade(tmp_path: Pa
 
 @pytest.mark.parametrize("is_shutdown_clean", [True, False], ids=["stopped", "killed"])
 def test_a_single_broker_rolls_back_and_upgrades_again(tmp_path: Path, is_shutdown_clean: bool) -> None:
-    """The release does not read the journal, which matters only after a power loss."""
+    """After a kill, each version replays the other's journal."""
     with chaos.running(tmp_path, Released, places=on_loopback(1)) as nodes:
         [node] = nodes.all
         values: list[bytes] = []

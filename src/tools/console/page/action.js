@@ -69,6 +69,11 @@ export function enable(control, isEnabled) {
 
 let previous = null;
 
+/** Forgets the last click, because a click that follows typing is deliberate. */
+export function forgetClick() {
+  previous = null;
+}
+
 /** Cancels a click on a `data-action` control that is disabled, or that the user did not aim at. */
 export function cancelStrayClick(event) {
   const control = event.target.closest?.("[data-action]");

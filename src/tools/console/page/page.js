@@ -2,7 +2,7 @@
 //
 // Each view has its own URL (`#/topics/flights?key=UA`), so that links and the Back button work.
 
-import { cancelStrayClick } from "./action.js";
+import { cancelStrayClick, forgetClick } from "./action.js";
 import { counted, fill, h, keepFocus, listed } from "./dom.js";
 import { api, setMetadataAge, watch } from "./load.js";
 import { moveByArrows } from "./table.js";
@@ -147,6 +147,7 @@ function offerThemes() {
 
 addEventListener("hashchange", route);
 addEventListener("click", cancelStrayClick, { capture: true });
+addEventListener("keydown", forgetClick, { capture: true });
 document.querySelector(".skip").addEventListener("click", (event) => {
   // The URL's fragment is the route, so the link must not change it.
   event.preventDefault();
