@@ -41,6 +41,7 @@ KINDS: dict[str, tuple[str, Callable[[sl.Topic], list[Any]]]] = {
     "Configs": ("a dict", lambda _: [{}, MappingProxyType({})]),
     "Settings": ("a dict", lambda _: [{}, MappingProxyType({}), "~/empty.properties", Path("~/empty.properties")]),
 }
+KINDS["PathName | Target"] = KINDS["PathName"]
 # A parameter with one of these names must have a type in `KINDS`, apart from two exceptions listed in the test.
 NAMES = r"(idle_)?timeout|backoff|max_wait|seconds|throttle|path|data_dir|topics?|dead_letter|partitions|config"
 # Record classes take their fields without conversion, and the other exempt functions are internal.

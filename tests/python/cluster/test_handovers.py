@@ -112,8 +112,9 @@ def test_a_leader_with_a_slow_disk_hands_over_every_record_once(
     with sl.Cluster(tmp_path / "data", brokers=3, isolation="process") as cluster:
         leader = create_orders(cluster)
         with producing(cluster), hardware.fault("slow", cluster.broker(leader).pid):
-            # Its metadata log makes the broker wait for an fsync.
-            cluster.create_topic("returns")
+            # Its metadata log makes the broker wait for an fsync. If it is also the controller, it resigns, and the
+            # client repeats a request that may have succeeded.
+            cluster.create_topic("returns", exist_ok=True)
             cluster.wait_leader("orders", not_in={leader})
 
 
