@@ -20,8 +20,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-use super::fs::{OpenMode, SharedFs, VolumeSpace};
-use super::speculative_blocks::{PreallocationEstimate, preallocated_bytes};
+use super::fs::{OpenMode, SharedFs, VolumeSpace, preallocated_bytes};
+use super::speculative_blocks::PreallocationEstimate;
 
 /// The name of the placeholder file that holds part of the reserve.
 pub const RESERVE_FILE: &str = ".disk-reserve";

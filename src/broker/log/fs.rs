@@ -51,6 +51,7 @@ use bytes::Bytes;
 use strandline_common::ids::Timestamp;
 
 pub use read_only::ReadOnlyFs;
+pub(crate) use real::preallocated_bytes;
 pub use real::{RealFs, raise_open_files_limit};
 pub use unsynced::NoFsyncFs;
 

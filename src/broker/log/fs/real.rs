@@ -1,5 +1,6 @@
 //! The local file system. Platform-specific code is in `unix` and `windows`.
 
+mod beyond_end;
 mod budgeted;
 #[cfg(unix)]
 mod unix;
@@ -19,6 +20,7 @@ use unix as system;
 #[cfg(windows)]
 use windows as system;
 
+pub(crate) use self::beyond_end::preallocated_bytes;
 use self::budgeted::BudgetedFs;
 use super::writeback::{self, PROCESS_WRITEBACK, Writeback, WritebackFile};
 use super::{
