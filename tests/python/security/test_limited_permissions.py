@@ -104,8 +104,8 @@ def test_a_snapshot_without_configs_keeps_its_records(login: list[str], tmp_path
         ("ann-default", 1_000_000, {}, range(200, 1000)),
         ("ann-small", 100_000, {}, range(30, 100)),
         ("ann-described", 100_000, {"acks": 1}, range(30, 100)),
-        # Without idempotence, batches do not grow beyond a known limit.
-        ("ann-unordered", 100_000, {"acks": 1}, range(17)),
+        # Without idempotence, a batch that exceeds an unknown limit is split before the next one is sent.
+        ("ann-unordered", 100_000, {"acks": 1}, range(30, 100)),
     ],
 )
 def test_batches_grow_in_order_without_cluster_permissions(
