@@ -235,7 +235,9 @@ $(BUILDER): pyproject.toml $(wildcard $(CONSTRAINTS)/*.txt)
 $(addprefix $(VENV)/.,spark big-data dagster notebooks docs): $(TOOLS)
 $(addprefix $(VENV)/.,dev spark big-data dagster notebooks docs cross uv): $(VENV)/.%: $(BUILDER)
 	@echo "Installing the dependency group $*"
-	@$(BIN)/python -m pip install -q --no-compile $(call pinned,venv) --group $* && touch $@
+	@$(BIN)/python -m pip install -q --no-compile $(call pinned,venv) --group $*
+	@# Spark's workers would compile this archive at every start, which can exceed their fixed timeout of 10 s.
+	@rm -f $(VENV)/lib/*/site-packages/pyspark/python/lib/pyspark.zip && touch $@
 
 $(DUCKDB): $(BUILDER)
 	@echo "Installing the dependency group duckdb-iceberg"
