@@ -39,18 +39,32 @@ def page(browser: webdriver.Chrome, site: sl.Cluster) -> Iterator[Page]:
 
 
 def tap(page: Page, element: WebElement) -> None:
-    """Touch the center of an element, and wait for the click that follows."""
+    """Touch the center of an element, and wait for the click that follows.
+
+    Figures that load late can move the element after it was located. Such a touch is cancelled and repeated.
+    """
     script = """
-        window.isTapped = false;
-        addEventListener("click", () => (window.isTapped = true), { capture: true, once: true });
-        arguments[0].scrollIntoView({ block: "center" });
-        const { x, y, width, height } = arguments[0].getBoundingClientRect();
+        const [element] = arguments;
+        window.tapResult = null;
+        function check(event) {
+            window.tapResult = element.contains(event.target) ? "hit" : "miss";
+            if (window.tapResult === "hit") return;
+            event.preventDefault();
+            event.stopPropagation();
+        }
+        addEventListener("click", check, { capture: true, once: true });
+        element.scrollIntoView({ block: "center" });
+        const { x, y, width, height } = element.getBoundingClientRect();
         return { x: x + width / 2, y: y + height / 2 };
     """
-    point = page.script(script, element)
-    page.browser.execute_cdp_cmd("Input.dispatchTouchEvent", {"type": "touchStart", "touchPoints": [point]})
-    page.browser.execute_cdp_cmd("Input.dispatchTouchEvent", {"type": "touchEnd", "touchPoints": []})
-    page.until("the tap", lambda: page.script("return window.isTapped"))
+
+    def is_hit() -> bool:
+        point = page.script(script, element)
+        page.browser.execute_cdp_cmd("Input.dispatchTouchEvent", {"type": "touchStart", "touchPoints": [point]})
+        page.browser.execute_cdp_cmd("Input.dispatchTouchEvent", {"type": "touchEnd", "touchPoints": []})
+        return bool(page.until("the tap", lambda: page.script("return window.tapResult")) == "hit")
+
+    page.until("a tap on the element", is_hit)
 
 
 def config(page: Page, topic: str, name: str) -> str:
