@@ -192,7 +192,7 @@ lock: $(VENV)/.uv ## update the pinned Python packages in packaging/constraints;
 # those peers; an empty value omits the peer's rows.
 PATHWAY ?= .peers/pathway/bin/python
 QUIX ?= .peers/quixstreams/bin/python
-BENCH ?= views floor broker capacity durability idle takeover failover scaling replay validation clients reads frames embeddings mappings tracing questions time_series time_series_jobs large_files distance pipelines exports replicas postgres jobs mirror bucket
+BENCH ?= views floor broker capacity durability idle takeover failover scaling replay validation clients reads frames column_cache embeddings mappings tracing questions time_series time_series_jobs large_files distance pipelines exports replicas postgres jobs mirror bucket
 BENCH_PYTHONS = $(if $(filter views,$(BENCH)),$(PATHWAY)) $(if $(filter pipelines exports postgres,$(BENCH)),$(QUIX))
 BENCH_PEERS = $(patsubst %/bin/python,%/.complete,$(filter .peers/%,$(BENCH_PYTHONS)))
 bench: peers $(MIRROR_MAKER) $(BENCH_PEERS) ## regenerate the benchmark pages in docs/development, in about 90 minutes; BENCH=frames selects one

@@ -7835,6 +7835,10 @@ class NativeBatches:
         """Record that `to_batches` yields the last batch, so that a `with` block can commit it."""
     def keep_quiet(self) -> None:
         """Neither warn nor fail at a field without a column, because the caller reads `left_out`."""
+    def prefer_string_views(self) -> None:
+        """Let cached batches have string views in place of the schema's strings, for polars."""
+    def mark_as_preparatory(self) -> None:
+        """Declare that this read only prepares another, so that the column cache counts the two as one."""
     def __iter__(self) -> Self: ...
     def __next__(self) -> NativeBatch: ...
 

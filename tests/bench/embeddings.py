@@ -27,7 +27,10 @@ def main() -> None:
     """Print the table."""
     vectors = np.random.default_rng(0).random((ROWS, DIMENSIONS), dtype=np.float32)
     frames = {"polars": pl.DataFrame({"vector": vectors}), "pandas": pd.DataFrame({"vector": list(vectors)})}
-    with sl.Cluster(schema_registry=True) as cluster, tempfile.TemporaryDirectory() as directory:
+    with (
+        sl.Cluster(schema_registry=True, log_column_cache_bytes=0) as cluster,
+        tempfile.TemporaryDirectory() as directory,
+    ):
 
         def send(topic: str, data: Any, **options: Any) -> int:
             with cluster.producer() as producer:

@@ -26,7 +26,7 @@ def main() -> None:
     """Print the table."""
     with zipfile.ZipFile(demo.source()) as archive:
         flights = pl.read_csv(archive.read("flights.csv"), null_values="NA")
-    with sl.Cluster() as cluster, tempfile.TemporaryDirectory() as directory:
+    with sl.Cluster(log_column_cache_bytes=0) as cluster, tempfile.TemporaryDirectory() as directory:
         path = Path(directory, "flights.jsonl")
         flights.write_ndjson(path)
 

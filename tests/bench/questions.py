@@ -30,7 +30,7 @@ def main(count: int, write: bool) -> None:
     )
     total = "SELECT item, sum(amount) FROM orders GROUP BY item ORDER BY item"
     last = 'FROM orders QUALIFY row_number() OVER (PARTITION BY key ORDER BY "offset" DESC) = 1'
-    with sl.Cluster() as cluster, sl.connect(cluster.bootstrap_servers) as client:
+    with sl.Cluster(log_column_cache_bytes=0) as cluster, sl.connect(cluster.bootstrap_servers) as client:
         topic = cluster.create_topic("orders", num_partitions=4)
         with cluster.producer() as producer:
             producer.send_table(topic, orders, key="customer")

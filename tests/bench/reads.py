@@ -177,7 +177,7 @@ def main(megabytes: int, runs: int, write: bool) -> None:
     socket_address = start_socket_server(records)
     measured: dict[str, list[Figures]] = {label: [] for label in READS}
     # The whole topic stays in the page cache, so that no read waits for the disk.
-    with sl.Cluster(log_page_cache_bytes=-1) as cluster:
+    with sl.Cluster(log_page_cache_bytes=-1, log_column_cache_bytes=0) as cluster:
         fill(cluster, records)
         # The reads alternate, so that a change in the machine's speed affects all of them.
         for label in [*READS] * runs:

@@ -55,7 +55,7 @@ def reads(rows: int) -> Iterator[list[str]]:
     """Yield the results for one topic size."""
     trades = ticks(rows)
     with (
-        sl.Cluster(schema_registry=True) as cluster,
+        sl.Cluster(schema_registry=True, log_column_cache_bytes=0) as cluster,
         sl.connect(cluster.bootstrap_servers, schema_registry=cluster.schema_registry_url) as client,
         tempfile.TemporaryDirectory() as directory,
     ):

@@ -113,7 +113,7 @@ def cpu_seconds(run: Callable[[], int], expected_rows: int) -> float:
 def measure(count: int, jobs: list[str], runs: int) -> list[list[str]]:
     """Return the table rows for one input size."""
     rows = []
-    with tempfile.TemporaryDirectory() as name, sl.Cluster(schema_registry=True) as cluster:
+    with tempfile.TemporaryDirectory() as name, sl.Cluster(schema_registry=True, log_column_cache_bytes=0) as cluster:
         directory = Path(name)
         fill(cluster, directory, count)
         with sl.connect(cluster.bootstrap_servers, schema_registry=cluster.schema_registry_url) as remote:

@@ -45,14 +45,14 @@ def scan_polars(scan: NativeScan) -> pl.LazyFrame:
 
 def to_polars(scan: NativeScan, progress: Progress = False) -> pl.DataFrame:
     """Read the whole scan."""
-    scan, batches = reading.whole(scan, views=True, progress=progress)
+    scan, batches = reading.whole(scan, views=True, progress=progress, is_for_polars=True)
     dataframes = [pl.DataFrame(batch) for batch in batches]
     return pl.concat(dataframes, rechunk=False) if dataframes else _empty(scan)
 
 
 def frames(scan: NativeScan) -> Iterator[pl.DataFrame]:
     """Yield one DataFrame per batch. This bounds memory usage, since polars would read a stream in full."""
-    for batch in reading.complete(scan, views=True):
+    for batch in reading.complete(scan, views=True, is_for_polars=True):
         yield pl.DataFrame(batch)
 
 

@@ -35,12 +35,14 @@ class ScanBatches(NamedTuple):
     batches: list[NativeBatch]
 
 
-def whole(scan: NativeScan, views: bool, progress: Progress) -> ScanBatches:
+def whole(scan: NativeScan, views: bool, progress: Progress, *, is_for_polars: bool = False) -> ScanBatches:
     """Read all batches, widening the schema if necessary.
 
     Column types are inferred from a sample. `outgrown` means that a later record did not fit them.
     """
     reader = scan.widening_batches(views)
+    if is_for_polars:
+        reader.prefer_string_views()
     read_batches = list(reported(reader, progress, scan.topic))
     if not reader.outgrown:
         return ScanBatches(scan, read_batches)
@@ -68,6 +70,7 @@ def fixed(scan: NativeScan) -> NativeScan:
     if not scan.is_inferred:
         return scan
     reader = scan.untracked().batches(views=True, whole=True)
+    reader.mark_as_preparatory()
     try:
         deque(reader, maxlen=0)
     except InvalidRecordError:
@@ -147,6 +150,7 @@ def _hold_if_small(reader: NativeBatches) -> list[NativeBatch] | None:
         expected_size = max(size, size * total // max(done, 1))
         if size > _CHECKED_BYTES // 8 and expected_size > _CHECKED_BYTES:
             held.clear()
+            reader.mark_as_preparatory()
             deque(reader, maxlen=0)
             return None
     return held
@@ -161,9 +165,11 @@ def _placeholder_rows(count: int) -> pyarrow.Table:
     return rows
 
 
-def complete(scan: NativeScan, views: bool) -> Iterator[NativeBatch]:
+def complete(scan: NativeScan, views: bool, *, is_for_polars: bool = False) -> Iterator[NativeBatch]:
     """Yield batches for a query. Raise if a value was omitted or replaced by null, which the result would hide."""
     reader = scan.batches(views)
+    if is_for_polars:
+        reader.prefer_string_views()
     for batch in reader:
         if reader.has_lost_values:
             raise ValueError(

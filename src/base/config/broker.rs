@@ -289,6 +289,9 @@ keys! {
     /// Disk space reserved for metadata, offset commits and deletions. The node rejects records when free space falls
     /// below this value. The default is capped at 1/16 of the disk size. Strandline only.
     LOG_DIR_RESERVE_BYTES: LongBytes = "log.dir.reserve.bytes", (64 << 20), AtLeast(0), Medium, Honoured, ClusterWide;
+    /// Maximum size of the decoded columns that scans in the broker's process cache beside the logs. The cache also takes
+    /// at most a quarter of the free disk space. 0 disables it. Strandline only.
+    LOG_COLUMN_CACHE_BYTES: LongBytes = "log.column.cache.bytes", (10 << 30), AtLeast(0), Medium, Honoured, ClusterWide;
     /// Default `preallocate` for topics.
     LOG_PREALLOCATE: Bool = "log.preallocate", (false), Any, Medium, SupportLevel::NotYet, ClusterWide;
     /// Default `retention.bytes` for topics.

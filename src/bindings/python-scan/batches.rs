@@ -241,6 +241,18 @@ impl NativeBatches {
         self.is_quiet.store(true, Ordering::Relaxed);
     }
 
+    /// Let cached batches have string views in place of the schema's strings, for polars.
+    fn prefer_string_views(&self) -> PyResult<()> {
+        self.inner.get()?.reader.lock().prefer_string_views();
+        Ok(())
+    }
+
+    /// Declare that this read only prepares another, so that the column cache counts the two as one.
+    fn mark_as_preparatory(&self) -> PyResult<()> {
+        self.inner.get()?.reader.lock().mark_as_preparatory();
+        Ok(())
+    }
+
     /// The fields without a column in the batches so far.
     #[getter]
     fn left_out(&self) -> PyResult<Vec<String>> {

@@ -292,7 +292,7 @@ impl NativeScan {
         scan_schema.columns.extend(names.into_iter().filter_map(|(new, old)| Some((new, *contents.get(&old)?))));
 
         for NameClaim { column, field } in if ignores_case { scan_schema.claims.clone() } else { Vec::new() } {
-            for field in [field.to_uppercase(), field[..1].to_uppercase() + &field[1..]] {
+            for field in NameClaim::spellings(&field) {
                 let is_known = scan_schema.json.as_ref().is_some_and(|json| json.column_with_name(&field).is_some());
                 let claim = NameClaim { column: column.clone(), field };
                 if !is_known && !scan_schema.claims.contains(&claim) {

@@ -44,6 +44,11 @@ pub(super) fn reserve(values: &ConfigValues) -> DiskSpaceReserve {
     DiskSpaceReserve { bytes, is_default: !values.is_set(key::LOG_DIR_RESERVE_BYTES) }
 }
 
+/// Returns the configured size limit of the column cache.
+pub(super) fn column_cache_limit(values: &ConfigValues) -> u64 {
+    u64::try_from(values.get(key::LOG_COLUMN_CACHE_BYTES)).unwrap_or(0)
+}
+
 /// Measures free space every second until the broker stops. While the disk is full, frees data that is deleted or past
 /// retention.
 pub(super) async fn monitor_disk_space(

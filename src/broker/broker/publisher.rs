@@ -453,7 +453,12 @@ impl MetadataPublisher {
 
         let disk_space = self.partitions.disk_space.clone();
         let reserve = disk::reserve(&values);
-        self.node.shutdown.blocking(move || disk_space.set_reserve(reserve)).await;
+        let column_cache_limit = disk::column_cache_limit(&values);
+        let resize = move || {
+            disk_space.set_reserve(reserve);
+            disk_space.set_column_cache_limit(column_cache_limit);
+        };
+        self.node.shutdown.blocking(resize).await;
 
         self.node.values.send_replace(Arc::new(values));
         self.partitions.replicas.set_throttle_rates(throttle_rates(&self.node.values()));

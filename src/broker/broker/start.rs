@@ -445,6 +445,7 @@ impl WatchedDisk {
         let is_durable_disk = options.is_durable && !is_in_object_store;
         let reserve = disk::reserve(&options.properties);
         let space = Arc::new(DiskSpace::new(inner.clone(), config.data_dir.clone(), reserve, is_durable_disk));
+        space.column_cache().set_limit(disk::column_cache_limit(&options.properties));
 
         let failures = LogDirFailureChannel::default();
         let writeback = inner.clone();
@@ -470,7 +471,8 @@ async fn open_data_dir(
     let config = config.clone();
     let file_system = disk.file_system.clone();
     let space = disk.space.clone();
-    blocking(move || space.while_restoring(|| data_dir::open(&options, &config, file_system))).await
+    let column_cache = space.column_cache().clone();
+    blocking(move || space.while_restoring(|| data_dir::open(&options, &config, file_system, column_cache))).await
 }
 
 /// Returns the dialer for connections to the cluster's other nodes.

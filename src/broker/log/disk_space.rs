@@ -12,14 +12,18 @@
 //! Other processes do not respect the reserve, so part of it is held in a placeholder file that counts as free space.
 //! If a write that may use the whole reserve runs out of space, the file is halved and the write is retried.
 //!
+//! The [`ColumnCache`] also counts as free space, because each measurement shrinks it to a share of what remains.
+//!
 //! Crash: the reserve file's contents are irrelevant, and any length is valid.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
+use super::column_cache::ColumnCache;
 use super::fs::{OpenMode, SharedFs, VolumeSpace, preallocated_bytes};
 use super::speculative_blocks::PreallocationEstimate;
 
@@ -46,7 +50,7 @@ pub struct DiskSpaceReserve {
 /// A free space measurement, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpaceMeasurement {
-    /// The volume's free space, including the reserve file.
+    /// The volume's free space, including the reserve file and the column cache.
     pub free: u64,
     /// The volume's size.
     pub total: u64,
@@ -81,6 +85,7 @@ pub struct DiskSpace {
     /// The bytes of records that were written since the last measurement.
     unmeasured_bytes: AtomicU64,
     preallocation: Mutex<PreallocationEstimate>,
+    column_cache: Arc<ColumnCache>,
 }
 
 /// Returns whether an error means that the volume is full or the user's quota is exceeded.
@@ -105,6 +110,7 @@ impl DiskSpace {
     /// Creates a tracker for the log directory `root`, which does not have to exist yet.
     pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_reserve_file: bool) -> DiskSpace {
         DiskSpace {
+            column_cache: ColumnCache::new(fs.clone()),
             fs,
             root,
             has_reserve_file,
@@ -129,9 +135,21 @@ impl DiskSpace {
         &self.root
     }
 
+    /// Returns the column cache of the log directory.
+    pub fn column_cache(&self) -> &Arc<ColumnCache> {
+        &self.column_cache
+    }
+
     /// Changes the reserve.
     pub fn set_reserve(&self, reserve: DiskSpaceReserve) {
         if std::mem::replace(&mut *self.reserve.lock(), reserve) != reserve {
+            self.measure();
+        }
+    }
+
+    /// Changes the size limit of the column cache, and evicts what exceeds it.
+    pub fn set_column_cache_limit(&self, bytes: u64) {
+        if self.column_cache.set_limit(bytes) {
             self.measure();
         }
     }
@@ -176,7 +194,8 @@ impl DiskSpace {
         let space = self.fs.volume(&self.root).ok().filter(|volume| volume.total > 0).map(|volume| {
             let max_reserve = if configured.is_default { volume.total / DEFAULT_RESERVE_DIVISOR } else { u64::MAX };
             let reserve = configured.bytes.min(max_reserve);
-            let free = volume.usable.saturating_add(file_len).saturating_add(self.preallocated(volume, reserve));
+            let reclaimable = file_len + self.column_cache.size() + self.preallocated(volume, reserve);
+            let free = volume.usable.saturating_add(reclaimable);
             DiskSpaceMeasurement { free, total: volume.total, reserve }
         });
         let DiskSpaceMeasurement { free, reserve, .. } =
@@ -185,6 +204,8 @@ impl DiskSpace {
         let was_full = self.was_full();
         // A full disk needs 25% more than the reserve to recover, so that its state does not flap.
         let limit = reserve.saturating_add(if was_full { reserve / 4 } else { 0 });
+        self.column_cache.shrink_to_fit(free.saturating_sub(limit));
+
         let target_len = if self.has_reserve_file { MAX_RESERVE_FILE_BYTES.min(reserve / 4) } else { 0 };
         // Free space does not reflect quotas, so a full disk only recovers once a trial write of twice the reserve
         // file's size succeeds.
@@ -224,8 +245,8 @@ impl DiskSpace {
         Ok(())
     }
 
-    /// Runs an operation that needs space, and marks the disk full if space runs out. If allowed, halves
-    /// the reserve file and retries until the operation succeeds or the file is empty.
+    /// Runs an operation that needs space. If space runs out, empties the column cache and retries, and then marks the
+    /// disk full. If allowed, halves the reserve file and retries until the operation succeeds or the file is empty.
     pub(crate) fn run_with_space<T>(
         &self,
         reserve_use: ReserveUse,
@@ -233,6 +254,7 @@ impl DiskSpace {
     ) -> io::Result<T> {
         loop {
             match work() {
+                Err(error) if is_out_of_space(&error) && self.column_cache.clear() => {}
                 Err(error) if is_out_of_space(&error) => {
                     self.is_full.store(true, Ordering::Relaxed);
                     if !(reserve_use == ReserveUse::Allowed && self.halve_file()) {
@@ -282,8 +304,6 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use super::*;
     use crate::fs::FileSystem;
     use crate::fs::memory::MemoryFs;

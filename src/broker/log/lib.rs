@@ -12,6 +12,7 @@
 //!     00000000000000000000.txnindex        transaction_index.rs
 //!     00000000000000001234.snapshot        producer_snapshot.rs, which serializes producer_state.rs
 //!     00000000000000001234.producers       producer_history.rs; producer_recovery.rs reads both
+//!     FIRST-COUNT.index.part.deleted       column_cache.rs
 //!     KEY.log.part.deleted                 durability.rs
 //!     leader-epoch-checkpoint              leader_epoch.rs
 //!     manifest.valid-until.deleted         manifest.rs
@@ -37,6 +38,7 @@ mod aborted_txns;
 mod append;
 mod batch_cursor;
 pub mod checkpoint;
+pub mod column_cache;
 mod compact;
 mod config;
 mod damage;

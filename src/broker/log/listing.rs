@@ -1,5 +1,6 @@
 //! Classifies the files in a partition's directory for recovery.
 
+use super::column_cache::names::ChunkFileName;
 use super::fs::DirEntry;
 use super::manifest;
 use super::ownership::is_log_file;
@@ -24,6 +25,7 @@ pub(super) fn classify_files(entries: Vec<DirEntry>) -> DirectoryListing {
 
     let is_dead = |name: &str| {
         ![manifest::FILE, TIME_BOUNDS].contains(&name)
+            && ChunkFileName::parse(name).is_none()
             && [".deleted", ".cleaned", ".tmp"].iter().any(|suffix| name.ends_with(suffix))
     };
     // After an interrupted segment split, remove the `.swap` parts along with the unfinished `.cleaned` part.

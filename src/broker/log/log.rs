@@ -16,6 +16,7 @@ use parking_lot::RwLock;
 use strandline_common::ids::{LeaderEpoch, Offset, Timestamp, TopicPartition, Uuid};
 
 use super::aborted_txns::AbortedTxnList;
+use super::column_cache::LogChunks;
 use super::config::LogConfig;
 use super::durability::JournalLink;
 use super::error::StorageError;
@@ -87,6 +88,7 @@ pub struct Log {
 impl Drop for Log {
     fn drop(&mut self) {
         self.segments.iter().for_each(|segment| segment.mark_unowned());
+        self.shared.chunks.close();
     }
 }
 
@@ -132,6 +134,7 @@ impl ActiveSegment {
 pub(super) struct SharedLogState {
     pub(super) view: RwLock<LogReadSnapshot>,
     pub(super) readers: Arc<LogReaderPositions>,
+    pub(super) chunks: Arc<LogChunks>,
 }
 
 /// A consistent view of the log.
@@ -342,6 +345,8 @@ impl Log {
     /// File system errors. Some files may have moved ([`move_log`](crate::ownership::move_log)), but the log keeps
     /// using its old directory.
     pub fn rename_dir(&mut self, to: PathBuf) -> Result<(), StorageError> {
+        self.shared.chunks.remove_all();
+
         let fs = self.file_cache.fs().as_ref();
         let mut deletion_dir = self.pending_deletions.lock_dir();
         if let Err(error) = crate::ownership::move_log(fs, &self.dir, &to) {
@@ -393,7 +398,8 @@ impl Log {
             last_stable: self.last_stable_offset(),
             ended_txns: self.ended_txns(),
         };
-        *self.shared.view.write() = view;
+        let old = std::mem::replace(&mut *self.shared.view.write(), view.clone());
+        self.shared.chunks.remove_outdated(&old.segments, &view);
     }
 
     fn ended_txns(&self) -> Option<Arc<[EndedTxn]>> {

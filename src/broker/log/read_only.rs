@@ -28,12 +28,13 @@ use strandline_common::ids::{Offset, TopicPartition};
 
 use super::aborted_txns::AbortedTxnList;
 use super::checkpoint::{self, CheckpointOffsets};
+use super::column_cache::{ColumnCache, LogChunks};
 use super::config::LogConfig;
 use super::digest::ExpectedSegmentContents;
 use super::dir::{LOCK, find_partitions, is_marked_clean};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::{DEFAULT_LIMIT, FileCache};
-use super::fs::{FileSystem, ReadOnlyFs, SharedFs};
+use super::fs::{FileSystem, ReadOnlyFs, RealFs, SharedFs};
 use super::journal::replay::JournalReplay;
 use super::listing::{DirectoryListing, classify_files};
 use super::log::{LogReadSnapshot, LogReader, SharedLogState};
@@ -266,7 +267,8 @@ impl ReadOnlyDataDir {
             last_stable: 0,
             ended_txns: None,
         };
-        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
+        let chunks = LogChunks::read_only(&ColumnCache::new(RealFs::shared()), Path::new(""), &[]);
+        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default(), chunks };
         ReadOnlyLog {
             reader: LogReader { shared: Arc::new(shared), check_crcs: true, stop_offset: Offset::MAX },
             saved_start: 0,
@@ -313,7 +315,9 @@ impl ReadOnlyLogLoader<'_> {
     fn load(mut self) -> Result<ReadOnlyLog, StorageError> {
         let clean_end = self.was_clean.then_some(self.recovery_point);
         self.recovery_point = self.recovery_point.max(self.manifest.offsets.end);
-        let mut segments = self.segments(clean_end)?;
+        let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
+        let listing = classify_files(entries);
+        let mut segments = self.segments(&listing, clean_end)?;
         segments.iter().for_each(|segment| segment.mark_unowned());
 
         let missing = segments.iter().take_while(|segment| segment.is_missing()).count();
@@ -360,7 +364,8 @@ impl ReadOnlyLogLoader<'_> {
             ended_txns: None,
         };
 
-        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
+        let chunks = LogChunks::read_only(&self.file_cache.column_cache(), &self.dir, &listing.kept_files);
+        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default(), chunks };
         Ok(ReadOnlyLog {
             reader: LogReader { shared: Arc::new(shared), check_crcs: true, stop_offset: Offset::MAX },
             saved_start: self.log_start,
@@ -375,10 +380,9 @@ impl ReadOnlyLogLoader<'_> {
     }
 
     /// Returns the file of each segment, by base offset.
-    fn files(&self) -> Result<BTreeMap<Offset, SegmentFile>, StorageError> {
-        let entries = self.file_cache.fs().list(&self.dir).map_err(StorageError::io("listing", &self.dir))?;
-        let DirectoryListing { kept_files, swap_files, .. } = classify_files(entries);
-        let swapped_offsets = swapped_range(self.file_cache, &self.dir, &swap_files)?;
+    fn files(&self, listing: &DirectoryListing) -> Result<BTreeMap<Offset, SegmentFile>, StorageError> {
+        let DirectoryListing { kept_files, swap_files, .. } = listing;
+        let swapped_offsets = swapped_range(self.file_cache, &self.dir, swap_files)?;
         let named = |name: &String, suffix: &str| {
             if !name.ends_with(suffix) {
                 return None;
@@ -393,8 +397,12 @@ impl ReadOnlyLogLoader<'_> {
 
     /// Opens the segments in offset order, up to the first corrupt batch. Segments that may not have been synced are
     /// scanned. `clean_end` is the log end offset after a clean shutdown.
-    fn segments(&mut self, clean_end: Option<Offset>) -> Result<Vec<Arc<Segment>>, StorageError> {
-        let mut files = self.files()?;
+    fn segments(
+        &mut self,
+        listing: &DirectoryListing,
+        clean_end: Option<Offset>,
+    ) -> Result<Vec<Arc<Segment>>, StorageError> {
+        let mut files = self.files(listing)?;
         let mut sizes = BTreeMap::new();
         for (base, SegmentFile { path, .. }) in &files {
             let stat = self.file_cache.fs().stat(path).map_err(StorageError::io("reading", path))?;

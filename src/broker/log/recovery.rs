@@ -25,6 +25,7 @@ use strandline_common::ids::Offset;
 use strandline_record::{Batch, batches};
 
 use super::aborted_txns::AbortedTxnList;
+use super::column_cache::LogChunks;
 use super::digest::{check_gap, peek_base_offset};
 use super::error::{RecoveryReport, StorageError};
 use super::fs::file_cache::FileCache;
@@ -165,7 +166,7 @@ impl LogLoader {
         if files.iter().any(|name| name == TIME_BOUNDS) {
             time_bounds_file::load(self.fs(), &dir, &segments);
         }
-        let log = self.assemble(segments, producers, aborted, epochs, log_start, log_end)?;
+        let log = self.assemble(&files, segments, producers, aborted, epochs, log_start..log_end)?;
         Ok((log, self.report))
     }
 
@@ -183,13 +184,14 @@ impl LogLoader {
 
     fn assemble(
         &self,
+        files: &[String],
         segments: Vec<Arc<Segment>>,
         producers: ProducerStates,
         aborted_txns: Vec<AbortedTxn>,
         epochs: LeaderEpochs,
-        log_start: Offset,
-        log_end: Offset,
+        offsets: std::ops::Range<Offset>,
     ) -> Result<Log, StorageError> {
+        let std::ops::Range { start: log_start, end: log_end } = offsets;
         let LogOptions { partition, dir, config, file_cache, recovery_point, cleaned_to, was_clean, now, .. } =
             self.options.clone();
 
@@ -216,7 +218,9 @@ impl LogLoader {
             last_stable: producers.first_open_txn().unwrap_or(log_end).max(log_start),
             ended_txns: Some(producers.ended_txns()).filter(|ended| !ended.is_empty()).map(Arc::from),
         };
-        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default() };
+        let cached_offsets = if was_clean { local_log_start..log_end } else { 0..0 };
+        let chunks = LogChunks::open(&file_cache.column_cache(), &partition.topic, &dir, files, &cached_offsets);
+        let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default(), chunks };
         let recovery_point = if was_clean { log_end } else { recovery_point.min(log_end) };
         let is_remote = file_cache.fs().remote().is_some();
 

@@ -481,6 +481,7 @@ impl Log {
         }
 
         self.is_closed = true;
+        self.shared.chunks.close();
         self.free_reserved_file();
         self.segments.iter().for_each(|segment| segment.mark_unowned());
         self.release();
@@ -492,6 +493,7 @@ impl Log {
         self.segments.iter().for_each(|segment| segment.detach());
         self.manifest.is_enabled = false;
         self.is_closed = true;
+        self.shared.chunks.close();
         self.release();
     }
 

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use strandline_common::ids::{LeaderEpoch, Offset, Uuid};
 
+use super::column_cache::names::ChunkFileName;
 use super::error::StorageError;
 use super::fs::names::create_partition_dir;
 use super::fs::{FileSystem, OpenMode, copy_file, remove_if_exists, share_or_copy};
@@ -164,6 +165,7 @@ pub fn copy_log(fs: &dyn FileSystem, from: &Path, to: &Path) -> Result<u64, Stor
     let entries = fs.list(from).map_err(StorageError::io("listing", from))?;
     let mut names: Vec<String> =
         entries.into_iter().filter(crate::ownership::is_log_file).map(|entry| entry.name).collect();
+    names.retain(|name| ChunkFileName::parse(name).is_none());
     names.sort_unstable();
 
     let active = names.iter().rfind(|name| name.ends_with(LOG)).map(|name| name.trim_end_matches(LOG).to_owned());

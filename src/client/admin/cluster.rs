@@ -68,6 +68,8 @@ pub struct LogDirReplica {
     pub remote_size: Option<i64>,
     /// The lag of the topic's Iceberg table in milliseconds, if this replica commits to the table.
     pub table_lag_ms: Option<i64>,
+    /// The size in bytes of the replica's cached columns, which `size` excludes.
+    pub column_cache_size: i64,
 }
 
 impl Admin {
@@ -170,6 +172,7 @@ impl Admin {
                     is_future: replica.is_future_key,
                     remote_size: if_known(replica.remote_size),
                     table_lag_ms: if_known(replica.table_lag_ms),
+                    column_cache_size: replica.column_cache_size,
                 })
             });
 

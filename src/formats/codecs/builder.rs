@@ -46,6 +46,8 @@ pub struct DecodedColumns {
     pub needs_wider_types: bool,
     /// Whether all values were Protobuf, which cannot distinguish a null list from an empty one.
     pub is_protobuf: bool,
+    /// The IDs of the registered schemas that the values use.
+    pub schema_keys: Vec<SchemaKey>,
     /// The paths of the columns in which a value overflowed the column's type.
     pub(crate) overflows: HashSet<Path>,
 }
@@ -510,6 +512,7 @@ impl SchemaBuilder {
             omitted_fields,
             needs_wider_types,
             is_protobuf,
+            schema_keys: self.plans.iter().map(|plan| plan.key).filter(|_| self.schemas.plain().is_none()).collect(),
             overflows: self.overflows,
         })
     }

@@ -141,6 +141,12 @@ impl ValueSchemas {
         }
     }
 
+    /// Returns a text that is equal for two resolvers only if they decode alike, given the same registered schemas.
+    pub fn format_identity(&self) -> String {
+        let declaration = self.plain().map(PlainSchema::declaration);
+        format!("{:?}", (self.format(), self.form, self.has_no_registry(), declaration))
+    }
+
     fn with_catalog(catalog: Catalog, form: ColumnForm) -> Arc<ValueSchemas> {
         Arc::new(ValueSchemas {
             catalog,

@@ -20,7 +20,7 @@ use crate::scalars::Rules;
 use crate::values::{data, explained};
 
 /// The maximum number of distinct fields without a column that are tracked.
-const MAX_LEFT_OUT: usize = 1_000;
+pub const MAX_LEFT_OUT: usize = 1_000;
 
 /// Builds Arrow columns from JSON values.
 pub struct JsonBuilder {

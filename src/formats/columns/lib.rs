@@ -31,7 +31,9 @@ mod values;
 
 pub use arrays::{byte_array, byte_array_as, map_array};
 pub use dates::DateFields;
-pub use decoder::{BadValue, DecodedJson, JsonBuilder, MismatchReason, TypeMismatch, check, count, decode};
+pub use decoder::{
+    BadValue, DecodedJson, JsonBuilder, MAX_LEFT_OUT, MismatchReason, TypeMismatch, check, count, decode,
+};
 pub use infer::{Inference, InferredSchema, JsonColumnsError, MANY_FIELDS, WITHOUT_STRINGS, settled};
 pub use modes::{Binary, SchemaOrigin};
 pub use values::{column_name, data, explained};

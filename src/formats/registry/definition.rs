@@ -255,6 +255,15 @@ impl ParsedSchema {
         }
     }
 
+    /// Returns a text that is equal for two schemas only if they and all their references are. It cannot be parsed.
+    pub fn with_references(&self) -> String {
+        match self {
+            ParsedSchema::Avro(schema) => format!("{schema:?}"),
+            ParsedSchema::Json(schema) => format!("{:?}", schema.document_texts()),
+            ParsedSchema::Protobuf(schema) => format!("{:?}", schema.all_files()),
+        }
+    }
+
     /// Returns the schema in the requested `format`, or `None` if the stored text should be used.
     pub fn formatted(&self, format: &str) -> Option<String> {
         match (self, format) {

@@ -31,6 +31,7 @@ pub(super) struct ChunkCut {
 }
 
 /// Counts the bytes of a read against its limits.
+#[derive(Clone)]
 pub(super) struct ByteBudget {
     limits: ByteLimits,
     row_width: usize,
@@ -51,8 +52,20 @@ impl ByteBudget {
         self.limits.total.is_some_and(|limit| self.total_bytes > limit)
     }
 
-    fn is_partition_exceeded(&self) -> bool {
-        self.limits.per_partition.is_some_and(|limit| self.partition_bytes > limit)
+    /// Returns whether a limit has ended the rows of `partition`.
+    pub(super) fn is_exceeded_for(&self, partition: i32) -> bool {
+        let is_partition_exceeded = self.limits.per_partition.is_some_and(|limit| self.partition_bytes > limit);
+        self.is_total_exceeded() || (self.current_partition == Some(partition) && is_partition_exceeded)
+    }
+
+    /// Counts a row whose record has this [size](payload_bytes). Returns whether it exceeds a limit.
+    pub(super) fn charge_row(&mut self, partition: i32, payload_bytes: usize) -> bool {
+        if self.current_partition.replace(partition) != Some(partition) {
+            self.partition_bytes = 0;
+        }
+        self.total_bytes += self.row_width + payload_bytes;
+        self.partition_bytes += self.row_width + payload_bytes;
+        self.is_exceeded_for(partition)
     }
 
     /// Counts a chunk's rows until one exceeds a limit. Returns `None` if they all fit.
@@ -62,10 +75,6 @@ impl ByteBudget {
         selection: Option<&SelectedOffsetsByPartition>,
     ) -> Result<Option<ChunkCut>, BatchError> {
         let partition = chunk.partition.partition;
-        if self.current_partition.replace(partition) != Some(partition) {
-            self.partition_bytes = 0;
-        }
-
         let selected_offsets = selection.map(|selection| selection.within(partition, &chunk.range));
         let mut aborted = chunk.aborted.clone();
         let mut kept_bytes = 0;
@@ -92,10 +101,7 @@ impl ByteBudget {
                     continue;
                 }
 
-                let row_bytes = self.row_width + payload_bytes(&record);
-                self.total_bytes += row_bytes;
-                self.partition_bytes += row_bytes;
-                if self.is_total_exceeded() || self.is_partition_exceeded() {
+                if self.charge_row(partition, payload_bytes(&record)) {
                     return Ok(Some(ChunkCut { next_offset: record.offset + 1, kept_bytes }));
                 }
             }
@@ -105,14 +111,14 @@ impl ByteBudget {
 }
 
 /// Returns the size of a record's key, value and headers.
-fn payload_bytes(record: &RecordView<'_>) -> usize {
+pub(super) fn payload_bytes(record: &RecordView<'_>) -> usize {
     let length = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let header_bytes: usize = record.headers.map(|header| header.key.len() + length(header.value)).sum();
     length(record.key) + length(record.value) + header_bytes
 }
 
 /// Returns the bytes that a cell occupies whatever its value. A variable-length cell counts as one 64-bit offset.
-fn fixed_width(data_type: &DataType) -> usize {
+pub(super) fn fixed_width(data_type: &DataType) -> usize {
     match data_type {
         DataType::Null => 0,
         DataType::Boolean => 1,

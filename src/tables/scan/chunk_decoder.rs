@@ -84,6 +84,14 @@ impl ChunkDecoder {
         Ok(rows)
     }
 
+    /// Accepts rows from the column cache, which fit the schema, in place of the next decoded rows.
+    pub(super) fn accept_cached(&mut self, rows: DecodedArrowRows) -> Result<Option<DecodedArrowRows>, ScanError> {
+        match &mut self.outgrown {
+            Some(outgrown) => outgrown.accept(Vec::new(), rows),
+            None => Ok(Some(rows)),
+        }
+    }
+
     /// Frees the buffers and any parts that were decoded ahead.
     pub(super) fn release_memory(&mut self) {
         self.decoded.clear();

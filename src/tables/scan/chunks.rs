@@ -1,6 +1,7 @@
 //! Reads the undecoded record batches of a scan, tracking progress and skipping deleted offsets.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -8,7 +9,6 @@ use arrow_schema::Schema;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_network::scheduler::FetchDemand;
-use strandline_record::batches;
 
 use super::byte_limits::{ByteBudget, ByteLimits};
 use super::kept_records::RecordKeeper;
@@ -46,21 +46,10 @@ impl ScanProgress {
         self.scanned_offsets.load(Ordering::Relaxed).min(self.total_offsets)
     }
 
-    /// Counts a chunk's offsets as read, and returns the offset after them.
-    fn advance_over(&self, chunk: &PartitionBatchRange) -> Offset {
-        let unread = &chunk.range;
-        let mut end = unread.start;
-        let mut has_gaps = false;
-        let valid_batches = batches(&chunk.bytes).map_while(Result::ok);
-        for batch in valid_batches.filter(|batch| batch.next_offset() > unread.start) {
-            let is_compacted = batch.record_count() <= batch.last_offset_delta();
-            has_gaps |= end < unread.end && (end < batch.base_offset() || is_compacted);
-            end = batch.next_offset().clamp(unread.start, unread.end);
-        }
-
+    /// Counts `offsets` as read.
+    fn advance_over(&self, offsets: Range<Offset>, has_gaps: bool) {
         self.has_gaps.fetch_or(has_gaps, Ordering::Relaxed);
-        self.scanned_offsets.fetch_add((end - unread.start) as u64, Ordering::Relaxed);
-        end
+        self.scanned_offsets.fetch_add(offsets.end.abs_diff(offsets.start), Ordering::Relaxed);
     }
 }
 
@@ -79,6 +68,10 @@ pub(super) struct ChunkReader {
     pending_ranges: VecDeque<PartitionOffsetRange>,
     /// The scan's ranges, if `pending_ranges` omits any skippable offsets. Otherwise empty.
     unskipped_ranges: Vec<PartitionOffsetRange>,
+    /// Whether the caller has [taken](ChunkReader::take_ranges) ranges that it has not finished.
+    has_taken_ranges: bool,
+    /// The partition and the offset after the last records that were read.
+    last_read: Option<(i32, Offset)>,
     /// The cursor over all ranges, opened on the first read.
     cursor: Option<Box<dyn PartitionCursor>>,
     current: Option<ActivePartitionScan>,
@@ -88,7 +81,7 @@ pub(super) struct ChunkReader {
     selection: Option<SelectedOffsetsByPartition>,
     times: TimeRange,
     pub(super) keys: Option<KeyFilter>,
-    byte_budget: Option<ByteBudget>,
+    pub(super) byte_budget: Option<ByteBudget>,
     /// Whether a byte limit has shortened any range.
     pub(super) has_exceeded_byte_limit: bool,
     /// The offset after the chunks returned so far, for each partition that was reached or has an empty range.
@@ -124,6 +117,8 @@ impl ChunkReader {
             options: RangeReadOptions { read_committed: scan.read_committed, demand, ..RangeReadOptions::default() },
             unskipped_ranges: if parts == ranges { Vec::new() } else { ranges },
             pending_ranges: parts.into(),
+            has_taken_ranges: false,
+            last_read: None,
             cursor: None,
             current: None,
             put_back_chunk: None,
@@ -161,6 +156,47 @@ impl ChunkReader {
         self.put_back_chunk = rest;
     }
 
+    /// Takes the ranges of a read that has not started. The caller reads some of their offsets from the column cache,
+    /// hands the others back in order, and finally calls [`ChunkReader::finish_ranges`].
+    pub(super) fn take_ranges(&mut self) -> VecDeque<PartitionOffsetRange> {
+        self.has_taken_ranges = true;
+        std::mem::take(&mut self.pending_ranges)
+    }
+
+    /// Continues with `ranges`, after all earlier ones have ended. Returns whether any of them remain to be read.
+    pub(super) fn resume_with(&mut self, mut ranges: Vec<PartitionOffsetRange>) -> bool {
+        ranges.retain(|range| !self.has_exceeded_limit_of(range.partition));
+        self.pending_ranges = ranges.into();
+        self.close();
+        !self.pending_ranges.is_empty()
+    }
+
+    /// Records that the caller has read `range` from the column cache, which leaves `byte_budget`.
+    pub(super) fn advance_over_cached(
+        &mut self,
+        range: PartitionOffsetRange,
+        has_gaps: bool,
+        byte_budget: Option<ByteBudget>,
+    ) {
+        self.progress.advance_over(range.start..range.end, has_gaps);
+        self.next_offsets.insert(range.partition, range.end);
+        self.last_read = Some((range.partition, range.end));
+
+        self.byte_budget = byte_budget;
+        self.has_exceeded_byte_limit |= self.has_exceeded_limit_of(range.partition);
+        monitor::report(self.progress.done(), self.progress.total());
+    }
+
+    /// Records that every range has been read.
+    pub(super) fn finish_ranges(&mut self) {
+        self.next_offsets.extend(self.unskipped_ranges.drain(..).map(|range| (range.partition, range.end)));
+    }
+
+    /// Returns whether a byte limit has ended the rows of `partition`.
+    pub(super) fn has_exceeded_limit_of(&self, partition: i32) -> bool {
+        self.byte_budget.as_ref().is_some_and(|budget| budget.is_exceeded_for(partition))
+    }
+
     /// Drops the cursor, which cancels its read-ahead.
     pub(super) fn close(&mut self) {
         self.cursor = None;
@@ -172,8 +208,8 @@ impl ChunkReader {
             let next = self.read_chunk();
             match next {
                 Err(ScanError::Gone { log_start, .. }) if self.skip_gap(log_start) => {}
-                Ok(None) => {
-                    self.next_offsets.extend(self.unskipped_ranges.drain(..).map(|range| (range.partition, range.end)));
+                Ok(None) if !self.has_taken_ranges => {
+                    self.finish_ranges();
                     return Ok(None);
                 }
                 next => return next,
@@ -187,7 +223,9 @@ impl ChunkReader {
         let offsets = open.next_offset..log_start.min(open.range.end);
         let selected = self.selection.as_ref().map(|selection| selection.within(open.range.partition, &offsets).len());
         let loses_rows = selected != Some(0);
-        let may_lose_rows = self.gap_policy == GapPolicy::Skip && open.next_offset == open.range.start;
+        let follows_read_rows = self.last_read == Some((open.range.partition, open.next_offset));
+        let may_lose_rows =
+            self.gap_policy == GapPolicy::Skip && open.next_offset == open.range.start && !follows_read_rows;
         if offsets.is_empty() || (loses_rows && !may_lose_rows) {
             return false;
         }
@@ -200,8 +238,12 @@ impl ChunkReader {
         if offsets.end < open.range.end {
             self.pending_ranges.push_front(PartitionOffsetRange { start: offsets.end, ..open.range });
         }
-        if loses_rows {
-            self.lost.push(LostRange { partition: TopicPartition::clone(&open.partition), offsets });
+        match self.lost.last_mut() {
+            _ if !loses_rows => {}
+            Some(last) if last.partition == *open.partition && last.offsets.end == offsets.start => {
+                last.offsets.end = offsets.end;
+            }
+            _ => self.lost.push(LostRange { partition: TopicPartition::clone(&open.partition), offsets }),
         }
         true
     }
@@ -235,10 +277,8 @@ impl ChunkReader {
             };
 
             let Some(chunk) = cursor.next()? else {
-                self.progress
-                    .scanned_offsets
-                    .fetch_add((active.range.end - active.next_offset) as u64, Ordering::Relaxed);
-                self.progress.has_gaps.fetch_or(active.next_offset < active.range.end, Ordering::Relaxed);
+                let removed = active.next_offset..active.range.end;
+                self.progress.advance_over(removed.clone(), !removed.is_empty());
                 self.next_offsets.insert(active.range.partition, active.range.end);
                 self.current = None;
                 continue;
@@ -263,7 +303,10 @@ impl ChunkReader {
                 chunk.bytes.truncate(cut.kept_bytes);
             }
 
-            active.next_offset = self.progress.advance_over(&chunk);
+            let covered = chunk.covered_offsets();
+            self.progress.advance_over(active.next_offset..covered.end, covered.has_gaps);
+            active.next_offset = covered.end;
+            self.last_read = Some((active.range.partition, covered.end));
             self.next_offsets.insert(active.range.partition, active.next_offset);
             self.keeper = self.keeper.take().and_then(|keeper| keeper.with_chunk(&chunk, active.next_offset));
             if cut.is_some() {

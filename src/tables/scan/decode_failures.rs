@@ -9,11 +9,15 @@ use arrow_buffer::NullBuffer;
 use arrow_schema::ArrowError;
 
 use super::ScanError;
-use super::schema::error_fields;
+use super::schema::{DecodeErrorPolicy, ScanSchema, SchemaOrigin, error_fields};
 use strandline_columns::model::ModelFindings;
-use strandline_columns::{BadValue, count};
+use strandline_columns::{BadValue, MismatchReason, count, lists};
 
 const MAX_LISTED_FIELDS: usize = 10;
+
+/// The advice given when a value that should be one JSON object contains several.
+const JSON_LIST_HINT: &str = "to read JSON lines or an array of objects, pass value_format=\"json-list\", and expand \
+                              the value column with explode or unnest";
 
 /// The warnings that a reader has accumulated while decoding values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -71,6 +75,17 @@ impl DecodeWarnings {
     }
 }
 
+impl ScanSchema {
+    /// Checks the declared `fields`, by index, against their model. At least one of the rows must have a value.
+    pub(super) fn check_model(&self, fields: &BTreeMap<usize, ArrayRef>, notices: &mut DecodeWarnings) {
+        let (SchemaOrigin::No, Some(declared)) = (self.inferred, &self.json) else { return };
+        for (index, array) in fields {
+            let field = declared.field(*index);
+            notices.of_model.see(field, field.name(), array);
+        }
+    }
+}
+
 /// A cell that could not be decoded.
 pub(super) struct DecodeFailure {
     /// `key`, `value` or `header`.
@@ -123,4 +138,20 @@ impl DecodeFailures {
         let valid: Vec<bool> = (0..self.rows).map(|row| self.by_row.contains_key(&row)).collect();
         Ok(Arc::new(StructArray::try_new(error_fields(), arrays, Some(NullBuffer::from(valid)))?))
     }
+}
+
+/// Adds advice to the errors for values with several JSON objects. Returns a warning if those values become null.
+pub(super) fn explain_json_lists(scan_schema: &ScanSchema, errors: &mut [BadValue]) -> Option<String> {
+    let mut has_list = false;
+    for error in errors {
+        if let MismatchReason::Value(reason) = &mut error.reason
+            && !scan_schema.is_json_list
+            && lists::is_list(&error.bytes)
+        {
+            *reason = format!("{reason}: {JSON_LIST_HINT}");
+            has_list = true;
+        }
+    }
+    let drops_lists = has_list && scan_schema.on_error == DecodeErrorPolicy::Null;
+    drops_lists.then(|| format!("records with several JSON objects are read as null: {JSON_LIST_HINT}"))
 }

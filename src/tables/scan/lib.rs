@@ -12,6 +12,7 @@
 //! | `rows`, `row_positions`, `column`, `cell_bytes`, `headers`, `decode_failures` | decoding chunks of batches into `RecordBatch` columns |
 //! | [`scan`] | a bounded snapshot ([`TopicScan`]) |
 //! | `reader`, `chunks`, `chunk_decoder`, `parallel` | the scan's reader ([`ScanReader`]): reading record batches, and decoding them in parallel |
+//! | `column_cache` | decoded columns in mapped Arrow files, for a log in this process |
 //! | `time_range` | filtering by time in a log with out-of-order timestamps ([`TimeRange`]) |
 //! | `keys` | filtering by key before values are decoded ([`KeyFilter`]) |
 //! | `ends` | the offsets of the first and last rows |
@@ -60,6 +61,7 @@ mod chunk_decoder;
 mod chunks;
 mod cleared;
 mod column;
+mod column_cache;
 mod declared_types;
 mod decode_failures;
 mod encode;

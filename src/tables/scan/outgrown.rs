@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use arrow_array::cast::AsArray;
 use arrow_array::types::{Float64Type, Int32Type, Int64Type};
-use arrow_array::{Array, ArrayRef, ListArray, RecordBatch, RecordBatchOptions, StructArray, new_null_array};
+use arrow_array::{
+    Array, ArrayRef, ListArray, RecordBatch, RecordBatchOptions, StringArray, StructArray, new_null_array,
+};
 use arrow_schema::{DataType, SchemaRef};
 use bytes::Bytes;
 use strandline_codecs::catalog::ColumnForm;
@@ -227,6 +229,8 @@ fn widen_array(array: &dyn Array, wanted: &DataType) -> Option<ArrayRef> {
             let items = widen_array(lists.values(), item.data_type())?;
             Arc::new(ListArray::try_new(item.clone(), lists.offsets().clone(), items, lists.nulls().cloned()).ok()?)
         }
+        // A reader may return cached strings as views.
+        (DataType::Utf8View, DataType::Utf8) => Arc::new(StringArray::from_iter(array.as_string_view())),
         (DataType::Int32, DataType::Int64) => {
             Arc::new(array.as_primitive::<Int32Type>().unary::<_, Int64Type>(i64::from))
         }

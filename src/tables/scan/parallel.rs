@@ -58,7 +58,28 @@ impl BatchSizeEstimator {
     }
 }
 
+/// The offsets of a range that its record batches cover.
+pub(super) struct CoveredOffsets {
+    /// The offset after the batches, within the range.
+    pub(super) end: Offset,
+    /// Whether compaction has removed any offset before `end`.
+    pub(super) has_gaps: bool,
+}
+
 impl PartitionBatchRange {
+    pub(super) fn covered_offsets(&self) -> CoveredOffsets {
+        let unread = &self.range;
+        let mut end = unread.start;
+        let mut has_gaps = false;
+        let valid_batches = batches(&self.bytes).map_while(Result::ok);
+        for batch in valid_batches.filter(|batch| batch.next_offset() > unread.start) {
+            let is_compacted = batch.record_count() <= batch.last_offset_delta();
+            has_gaps |= end < unread.end && (end < batch.base_offset() || is_compacted);
+            end = batch.next_offset().clamp(unread.start, unread.end);
+        }
+        CoveredOffsets { end, has_gaps }
+    }
+
     /// Returns whether any record batch is compressed. Transaction markers never are.
     pub(super) fn is_compressed(&self) -> bool {
         batches(&self.bytes).map_while(Result::ok).any(|batch| batch.is_compressed())

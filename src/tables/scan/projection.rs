@@ -56,6 +56,14 @@ pub struct NameClaim {
     pub field: String,
 }
 
+impl NameClaim {
+    /// Returns the field names that take over the record column `name` where case is ignored, as in SQL.
+    pub fn spellings(name: &str) -> [String; 3] {
+        let (first, rest) = name.split_at_checked(1).unwrap_or_default();
+        [name.to_owned(), name.to_uppercase(), first.to_uppercase() + rest]
+    }
+}
+
 impl ScanSchema {
     /// Resolves the claims whose fields are in `json`. If `has_all_fields`, a record column that is named like its field
     /// stays, as `record:NAME`. Otherwise the field replaces it.

@@ -15,6 +15,7 @@ use super::byte_limits::ByteLimits;
 use super::chunk_decoder::ChunkDecoder;
 use super::chunks::{ChunkReader, ScanProgress};
 use super::column::compacted;
+use super::column_cache::CachingReader;
 use super::decode_failures::DecodeWarnings;
 use super::exact_cast::exact_cast;
 use super::missing::LostRange;
@@ -116,6 +117,7 @@ impl TopicScan {
 
         ScanReader {
             chunks: ChunkReader::new(self),
+            cache: CachingReader::new(self, &scan_schema),
             decoder: ChunkDecoder::new(self, scan_schema),
             schema,
             ready: None,
@@ -231,6 +233,8 @@ struct ReadyRows {
 pub struct ScanReader {
     pub(super) chunks: ChunkReader,
     decoder: ChunkDecoder,
+    /// `None` if the read cannot use the column cache.
+    cache: Option<CachingReader>,
     /// The schema to which the decoded rows are cast.
     schema: SchemaRef,
     /// Decoded rows that have not been returned yet.
@@ -256,6 +260,22 @@ impl ScanReader {
     pub fn with_byte_limits(mut self, limits: ByteLimits) -> ScanReader {
         self.chunks.set_byte_limits(limits, &self.schema);
         self
+    }
+
+    /// Lets batches from the column cache have string views in place of the schema's strings, for a caller that would
+    /// convert to views anyway.
+    pub fn prefer_string_views(&mut self) {
+        self.cache.iter_mut().for_each(CachingReader::prefer_views);
+    }
+
+    /// Declares that this read only prepares another, so that the two together count as one for the column cache.
+    pub fn mark_as_preparatory(&mut self) {
+        self.cache.iter_mut().for_each(|cache| cache.is_counted = false);
+    }
+
+    #[cfg(test)]
+    pub(super) fn without_cache(self) -> ScanReader {
+        ScanReader { cache: None, ..self }
     }
 
     #[cfg(test)]
@@ -319,6 +339,9 @@ impl ScanReader {
         let was_stopped = self.has_stopped_early();
         let next = self.try_next();
         self.has_next_offsets |= !was_stopped && matches!(next, Ok(None) | Err(ScanError::Outgrown));
+        if matches!(next, Ok(None)) && !was_stopped {
+            self.cache.iter_mut().for_each(CachingReader::finish);
+        }
 
         if next.is_err() {
             self.rows_until_limit = 0;
@@ -344,6 +367,7 @@ impl ScanReader {
         let widening = outgrown.widen(scan, &self.decoder.scan_schema, batches, &mut self.notices)?;
         if matches!(widening, Widening::Complete(..)) {
             self.rows_until_limit = u64::MAX;
+            self.cache.iter_mut().for_each(CachingReader::finish);
         }
         Ok(widening)
     }
@@ -389,7 +413,11 @@ impl ScanReader {
         if let Some(error) = self.deferred_error.take() {
             return Err(error);
         }
-        let Some(rows) = self.decoder.next_rows(&mut self.chunks, self.rows_until_limit)? else { return Ok(None) };
+        let rows = match &mut self.cache {
+            Some(cache) => cache.next_rows(&mut self.decoder, &mut self.chunks, self.rows_until_limit)?,
+            None => self.decoder.next_rows(&mut self.chunks, self.rows_until_limit)?,
+        };
+        let Some(rows) = rows else { return Ok(None) };
 
         let DecodedArrowRows { batch, error: failed, has_misfits: misfits, notices, positions, .. } = rows;
         self.notices.add(notices);

@@ -15,12 +15,14 @@ use strandline_client::consumer::FetchedBatch;
 use strandline_client::consumer::batch::AbortedProducers;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_record::{Batch, BatchError, RecordView, batches};
+use strandline_registry::framing::SchemaKey;
 
 use super::ScanError;
+use super::byte_limits::payload_bytes;
 use super::cell_bytes::CellBuffers;
 use super::column::{ColumnBuilder, InvalidRow};
 use super::declared_types;
-use super::decode_failures::{DecodeFailures, DecodeWarnings};
+use super::decode_failures::{DecodeFailures, DecodeWarnings, explain_json_lists};
 use super::headers::{HeaderValueBuilder, HeadersBuilder};
 use super::json_keys::JsonKeyColumnBuilder;
 use super::keys::KeyFilter;
@@ -29,17 +31,13 @@ use super::schema::{DecodeErrorPolicy, ProjectedValueFields, ScanColumn, ScanSch
 use super::selection::SelectedOffsetsByPartition;
 use super::time_range::TimeRange;
 use strandline_codecs::{KEY, SchemaBuilder};
-use strandline_columns::{BadValue, JsonBuilder, MismatchReason, TypeMismatch, lists};
+use strandline_columns::{BadValue, JsonBuilder, MismatchReason, TypeMismatch};
 
 /// The maximum decompressed size of a batch, and the size at which a block is flushed. Arrow views use 32-bit offsets.
 pub(super) const MAX_DECOMPRESSED_BYTES: usize = 1 << 30;
 
 /// The advice given when a valid value does not match an inferred type.
 const INFERRED_TYPE_HINT: &str = "its type was inferred from other records, so pass a schema that covers all values";
-
-/// The advice given when a value that should be one JSON object contains several.
-const JSON_LIST_HINT: &str = "to read JSON lines or an array of objects, pass value_format=\"json-list\", and expand \
-                              the value column with explode or unnest";
 
 /// Decodes records into Arrow column builders.
 pub(super) struct ArrowRowsBuilder<'a> {
@@ -77,6 +75,8 @@ pub(super) struct ArrowRowsBuilder<'a> {
     pub(super) selection: Option<&'a SelectedOffsetsByPartition>,
     /// The selected offsets that remain in the current chunk.
     selected_offsets: Option<&'a [Offset]>,
+    /// If set, collects the size of each row's record.
+    pub(super) record_sizes: Option<Vec<u32>>,
 }
 
 /// A decoded record batch, with its errors, warnings and row positions.
@@ -91,9 +91,19 @@ pub(super) struct DecodedArrowRows {
     pub(super) has_loose_values: bool,
     pub(super) notices: DecodeWarnings,
     pub(super) positions: RowPositions,
+    /// The registered schemas that the keys and the values use.
+    pub(super) schema_keys: Vec<SchemaKey>,
+    /// Empty unless the builder has collected them.
+    pub(super) record_sizes: Vec<u32>,
 }
 
 impl DecodedArrowRows {
+    /// Wraps rows in which every value matches its column.
+    pub(super) fn new(batch: RecordBatch, notices: DecodeWarnings, positions: RowPositions) -> DecodedArrowRows {
+        let (error, has_misfits, has_loose_values, schema_keys, record_sizes) = Default::default();
+        DecodedArrowRows { batch, error, has_misfits, has_loose_values, notices, positions, schema_keys, record_sizes }
+    }
+
     /// Returns whether the records have a field or a type that the inferred schema does not cover.
     pub(super) fn is_outgrown(&self) -> bool {
         self.has_misfits || !self.notices.left_out.is_empty()
@@ -108,10 +118,12 @@ struct ProjectedFields<B> {
 }
 
 /// The decoded fields of a batch's values.
+#[derive(Default)]
 struct ValueColumns {
     columns: Vec<ArrayRef>,
     /// Whether any value does not match its inferred column type.
     has_misfits: bool,
+    schema_keys: Vec<SchemaKey>,
 }
 
 /// The decoded columns of a batch, before they are put in the order of the scan's schema.
@@ -201,6 +213,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             keys: None,
             selection: None,
             selected_offsets: None,
+            record_sizes: None,
         }
     }
 
@@ -368,6 +381,10 @@ impl<'a> ArrowRowsBuilder<'a> {
         self.timestamps.push(record.timestamp);
         self.timestamp_validity.append(record.timestamp != -1);
 
+        if let Some(sizes) = &mut self.record_sizes {
+            // A decompressed batch is smaller than 4 GiB.
+            sizes.push(payload_bytes(record) as u32);
+        }
         if let Some(key) = &mut self.key {
             key.push(record.key);
         }
@@ -421,13 +438,13 @@ impl<'a> ArrowRowsBuilder<'a> {
                 && self.json_values.as_ref().is_some_and(|json| json.builder.has_loose_values()));
         let mut notices = DecodeWarnings::default();
 
-        let (indexes, ValueColumns { columns, has_misfits: mut misfits }) =
+        let (indexes, ValueColumns { columns, has_misfits: mut misfits, mut schema_keys }) =
             if let Some(ProjectedFields { indexes, builder }) = self.json_values.take() {
                 (indexes, self.finish_json_values(builder, &mut problems, &mut notices)?)
             } else if let Some(ProjectedFields { indexes, builder }) = self.schema_values.take() {
                 (indexes, self.finish_schema_values(builder, &mut problems, &mut notices)?)
             } else {
-                (Vec::new(), ValueColumns { columns: Vec::new(), has_misfits: false })
+                (Vec::new(), ValueColumns::default())
             };
         for (name, cells) in self.scan_schema.watched_fields().into_iter().zip(columns.iter().skip(indexes.len())) {
             if cells.null_count() < rows {
@@ -436,14 +453,8 @@ impl<'a> ArrowRowsBuilder<'a> {
         }
         let fields: BTreeMap<usize, ArrayRef> = indexes.into_iter().zip(columns).collect();
 
-        if self.has_values
-            && self.scan_schema.inferred == SchemaOrigin::No
-            && let Some(declared) = &self.scan_schema.json
-        {
-            for (index, array) in &fields {
-                let field = declared.field(*index);
-                notices.of_model.see(field, field.name(), array);
-            }
+        if self.has_values {
+            self.scan_schema.check_model(&fields, &mut notices);
         }
 
         let mut keys = None;
@@ -452,6 +463,7 @@ impl<'a> ArrowRowsBuilder<'a> {
             problems.add_invalid_cells("key", "valid for its schema", decoded.bad_values);
             misfits |= decoded.needs_wider_types || !decoded.omitted_fields.is_empty();
             keys = decoded.columns.into_iter().next();
+            schema_keys.extend(decoded.schema_keys);
         }
         if let Some(builder) = self.json_keys.take() {
             let decoded = builder.finish(&mut problems, &mut notices)?;
@@ -485,7 +497,17 @@ impl<'a> ArrowRowsBuilder<'a> {
             .map(|run| PartitionRun { partition: run.partition.partition, end_row: run.end_row })
             .collect();
         let positions = RowPositions { partition_runs, offsets };
-        Ok(DecodedArrowRows { batch, error: failed, has_misfits: misfits, has_loose_values, notices, positions })
+        let record_sizes = self.record_sizes.unwrap_or_default();
+        Ok(DecodedArrowRows {
+            batch,
+            error: failed,
+            has_misfits: misfits,
+            has_loose_values,
+            notices,
+            positions,
+            schema_keys,
+            record_sizes,
+        })
     }
 
     fn finish_key_and_value(&mut self, problems: &mut DecodeFailures) -> Result<PrimitiveColumns, ScanError> {
@@ -538,7 +560,7 @@ impl<'a> ArrowRowsBuilder<'a> {
         notices.warnings.extend(explain_json_lists(self.scan_schema, &mut decoded.bad_values));
         problems.add_invalid_cells("value", "json", decoded.bad_values);
         notices.left_out = decoded.omitted_fields;
-        Ok(ValueColumns { columns: decoded.columns, has_misfits: misfits })
+        Ok(ValueColumns { columns: decoded.columns, has_misfits: misfits, schema_keys: Vec::new() })
     }
 
     /// Returns the columns of the values that have a schema.
@@ -568,7 +590,11 @@ impl<'a> ArrowRowsBuilder<'a> {
         if self.scan_schema.inferred != SchemaOrigin::No {
             notices.left_out = decoded.omitted_fields;
         }
-        Ok(ValueColumns { columns: decoded.columns, has_misfits: decoded.needs_wider_types })
+        Ok(ValueColumns {
+            columns: decoded.columns,
+            has_misfits: decoded.needs_wider_types,
+            schema_keys: decoded.schema_keys,
+        })
     }
 
     /// Returns the arrays of the batch, in the order of the scan's schema.
@@ -645,20 +671,4 @@ impl<'a> ArrowRowsBuilder<'a> {
         };
         Some(FailedRow { row, error })
     }
-}
-
-/// Adds advice to the errors for values with several JSON objects. Returns a warning if those values become null.
-fn explain_json_lists(scan_schema: &ScanSchema, errors: &mut [BadValue]) -> Option<String> {
-    let mut has_list = false;
-    for error in errors {
-        if let MismatchReason::Value(reason) = &mut error.reason
-            && !scan_schema.is_json_list
-            && lists::is_list(&error.bytes)
-        {
-            *reason = format!("{reason}: {JSON_LIST_HINT}");
-            has_list = true;
-        }
-    }
-    let drops_lists = has_list && scan_schema.on_error == DecodeErrorPolicy::Null;
-    drops_lists.then(|| format!("records with several JSON objects are read as null: {JSON_LIST_HINT}"))
 }

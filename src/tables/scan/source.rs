@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use strandline_common::ids::{Offset, ProducerId, Timestamp, TopicPartition, Uuid};
+use strandline_log::column_cache::CachedChunks;
 use strandline_log::{LogReader, ReadError, ReadOnlyDataDir, ReadOnlyLog, SkipSearch, StorageError};
 use strandline_network::scheduler::FetchDemand;
 
@@ -83,6 +84,16 @@ pub trait ScanSource: fmt::Debug + Send + Sync {
         false
     }
 
+    /// Returns whether [`ScanSource::local_log`] can succeed.
+    fn has_local_logs(&self) -> bool {
+        false
+    }
+
+    /// Returns the log in this process that a cursor over `partition` would read now, without waiting for a leader.
+    fn local_log(&self, _partition: i32) -> Option<LocalPartition> {
+        None
+    }
+
     /// Returns `false` for a source that [`ScanSource::without_crc_checks`] created.
     fn checks_crcs(&self) -> bool {
         true
@@ -149,6 +160,12 @@ pub struct LocalPartition {
     pub reader: LogReader,
     /// The end of the readable records: the high watermark.
     pub end: Offset,
+}
+
+impl LocalPartition {
+    pub(crate) fn cached_chunks(&self) -> CachedChunks {
+        self.reader.cached_chunks(self.end)
+    }
 }
 
 /// A topic with logs in this process: record batches are slices of the mapped segments.
@@ -247,6 +264,14 @@ impl ScanSource for LocalLogSource {
 
     fn is_local(&self) -> bool {
         true
+    }
+
+    fn has_local_logs(&self) -> bool {
+        true
+    }
+
+    fn local_log(&self, partition: i32) -> Option<LocalPartition> {
+        self.partitions.get(&partition).cloned()
     }
 
     fn checks_crcs(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Tests that compare scanned tables with the records they came from.
 
+mod column_cache;
 mod column_requests;
 mod tables;
 mod widening;

@@ -331,6 +331,21 @@ impl ScanSource for EmbeddedSource {
         true
     }
 
+    fn has_local_logs(&self) -> bool {
+        true
+    }
+
+    fn local_log(&self, partition: i32) -> Option<LocalPartition> {
+        let leader = self.wait.runtime.block_on(async {
+            tokio::select! {
+                biased;
+                leader = self.leader(partition) => leader.ok(),
+                () = strandline_scan::cancelled() => None,
+            }
+        })?;
+        Some(LocalPartition { reader: leader.partition().log_reader(), end: leader.partition().high_watermark() })
+    }
+
     fn checks_crcs(&self) -> bool {
         self.check_crcs
     }

@@ -80,6 +80,7 @@ mod tests {
             is_future,
             remote_size: Some(if size == 10 { 100 } else { 0 }),
             table_lag_ms: None,
+            column_cache_size: 0,
         };
         let dir = |replicas| LogDir {
             path: "/data".into(),

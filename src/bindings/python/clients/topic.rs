@@ -120,17 +120,21 @@ struct TopicSizes {
     local: i64,
     /// The records that exist only in the object store; `None` if the store does not respond.
     remote: Option<i64>,
+    /// The cached columns of all replicas.
+    cached: i64,
 }
 
 async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<TopicSizes> {
     let mut local = 0;
     let mut remote = Some(0);
+    let mut cached = 0;
     let names = partitions(view);
     for (broker, dirs) in admin.describe_log_dirs_for(&names).await? {
         for replica in dirs?.iter().flat_map(|dir| &dir.replicas) {
             let TopicPartition { topic, partition } = &replica.partition;
             let known = usize::try_from(*partition).ok().and_then(|index| view.partitions.get(index));
             let is_leader = **topic == *view.name && known.is_some_and(|known| known.leader == Some(broker));
+            cached += replica.column_cache_size;
             // Count each partition once. A future replica is a copy being moved between log directories.
             if is_leader && !replica.is_future {
                 local += replica.size;
@@ -139,7 +143,7 @@ async fn sizes(admin: &Client, view: &CachedTopicMetadata) -> Result<TopicSizes>
         }
     }
 
-    Ok(TopicSizes { local, remote })
+    Ok(TopicSizes { local, remote, cached })
 }
 
 fn no_remote_size() -> PyErr {
@@ -182,11 +186,14 @@ async fn summary(admin: &Client, name: &str) -> Result<String> {
         tokio::join!(estimated_record_count(admin, &view), tokio::time::timeout_at(deadline, sizes(admin, &view)));
     let records = records?;
     let size = match sizes {
-        Ok(Ok(TopicSizes { local, remote: Some(0) })) => bytes(local),
-        Ok(Ok(TopicSizes { local, remote: Some(remote) })) => {
+        Ok(Ok(TopicSizes { local, remote: Some(0), cached: 0 })) => bytes(local),
+        Ok(Ok(TopicSizes { local, remote: Some(0), cached })) => {
+            format!("{} and {} of cached columns", bytes(local), bytes(cached))
+        }
+        Ok(Ok(TopicSizes { local, remote: Some(remote), .. })) => {
             format!("{} ({} local, {} remote)", bytes(local + remote), bytes(local), bytes(remote))
         }
-        Ok(Ok(TopicSizes { local, remote: None })) => {
+        Ok(Ok(TopicSizes { local, remote: None, .. })) => {
             format!("{} local, and more in an object store that does not respond", bytes(local))
         }
         Ok(Err(error)) if error.is_unavailable() => "size unknown".to_owned(),
@@ -263,7 +270,7 @@ impl Topic {
     /// The total size in bytes, before replication. This is `local_size` plus `remote_size`.
     #[getter]
     fn size(&self, py: Python<'_>) -> PyResult<i64> {
-        let TopicSizes { local, remote } = self.sizes(py)?;
+        let TopicSizes { local, remote, .. } = self.sizes(py)?;
         Ok(local + remote.ok_or_else(no_remote_size)?)
     }
 

@@ -6,6 +6,7 @@
 //! Rules
 //!   a null topic list returns all partitions; partitions that were never written to report 0 bytes
 //!   a leader adds Strandline-specific tagged fields: the size of the remote records, and the lag of the topic's table
+//!   another tagged field has the size of a partition's column cache
 
 use std::sync::Arc;
 
@@ -57,6 +58,7 @@ pub(super) async fn handle(
                 partition_size: partition.size() as i64,
                 offset_lag: 0,
                 remote_size,
+                column_cache_size: partition.log_reader().cached_columns_size() as i64,
                 // The lag of the topic's table applies to the whole topic, so only partition 0 reports it.
                 table_lag_ms: if index == 0 { table_lag_ms.unwrap_or(-1) } else { -1 },
                 ..Default::default()

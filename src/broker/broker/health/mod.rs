@@ -158,6 +158,7 @@ impl HealthMonitor {
             stray_folders: i32::try_from(strays.removable.len()).unwrap_or(i32::MAX),
             certificates: expiries.collect(),
             problems: Vec::new(),
+            column_cache_bytes: saturating_i64(disk_space.column_cache().size()),
         };
 
         let unreadable =

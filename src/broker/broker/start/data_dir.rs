@@ -1,11 +1,13 @@
 //! Opens, locks and, if necessary, formats a broker's data directory.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use strandline_common::address::HostPort;
 use strandline_common::ids::Uuid;
 use strandline_config::broker as key;
 use strandline_controller::{self as controller, ControllerError, QuorumNode};
+use strandline_log::column_cache::ColumnCache;
 use strandline_log::fs::{FileSystem, SharedFs, file_cache};
 use strandline_log::meta_properties::{self, MetaProperties};
 use strandline_log::{FileCache, LogDir, ownership};
@@ -18,10 +20,13 @@ pub(super) fn open(
     options: &BrokerOptions,
     config: &StartupConfig,
     file_system: SharedFs,
+    column_cache: Arc<ColumnCache>,
 ) -> Result<(LogDir, MetaProperties), BrokerStartError> {
     let root = &config.data_dir;
     let cache_budget = u64::try_from(options.properties.get(key::LOG_PAGE_CACHE_BYTES)).ok();
-    let file_cache = FileCache::of_process(file_system, file_cache::PROCESS_LIMIT).with_cache_budget(cache_budget);
+    let file_cache = FileCache::of_process(file_system, file_cache::PROCESS_LIMIT)
+        .with_cache_budget(cache_budget)
+        .with_column_cache(column_cache);
 
     // Nodes that must discover each other would each generate a different cluster id.
     let is_new = MetaProperties::read(file_cache.fs().as_ref(), root)?.is_none();

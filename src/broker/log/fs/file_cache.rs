@@ -16,6 +16,7 @@ use strandline_common::blocking::DiskMutex;
 
 use super::real::open_files_limit;
 use super::{File, MappedFile, OpenMode, SharedFs, WeakMmapRef};
+use crate::column_cache::ColumnCache;
 use crate::page_cache::PageCacheBudget;
 use crate::prefetch::Prefetcher;
 use crate::trust::LogIntegrityMonitor;
@@ -61,6 +62,7 @@ struct FileCacheInner {
     budget: Mutex<PageCacheBudget>,
     prefetcher: Arc<Prefetcher>,
     integrity: LogIntegrityMonitor,
+    column_cache: Mutex<Arc<ColumnCache>>,
 }
 
 /// A file that was unlinked while slices of its maps were in use.
@@ -100,6 +102,7 @@ impl FileCache {
         let tick = AtomicU64::new(0);
         FileCache {
             pool: Arc::new(FileCacheInner {
+                column_cache: Mutex::new(ColumnCache::new(fs.clone())),
                 fs,
                 limit,
                 shares_process_limit: scope == LimitScope::Process,
@@ -119,6 +122,18 @@ impl FileCache {
     pub fn with_cache_budget(self, bytes: Option<u64>) -> FileCache {
         self.pool.budget.lock().limit = bytes;
         self
+    }
+
+    /// Lets scans cache the columns of the logs that are opened from now on. By default, those logs remove their cached
+    /// columns.
+    #[must_use]
+    pub fn with_column_cache(self, column_cache: Arc<ColumnCache>) -> FileCache {
+        *self.pool.column_cache.lock() = column_cache;
+        self
+    }
+
+    pub(crate) fn column_cache(&self) -> Arc<ColumnCache> {
+        self.pool.column_cache.lock().clone()
     }
 
     pub(crate) fn budget(&self) -> &Mutex<PageCacheBudget> {

@@ -47,6 +47,14 @@ pub(super) fn add_findings(diagnostics: &ClusterDiagnostics, report: &mut Diagno
         }
     }
 
+    let nodes = diagnostics.health.brokers.iter().filter_map(|broker| broker.diagnostics());
+    let cached_bytes: i64 = nodes.map(|node| node.column_cache_bytes).sum();
+    if cached_bytes > 0 {
+        let size = strandline_common::numbers::bytes(cached_bytes);
+        let text = format!("The column cache uses {size}. It shrinks as the disk fills: see log.column.cache.bytes.");
+        report.fine(DiagnosticCode::ColumnCache, text);
+    }
+
     let Some(age) = outdated_for else { return true };
     let age = format_duration(i64::try_from(age.as_millis()).unwrap_or(i64::MAX));
     report.not_checked("topics and groups", format!("the newest metadata on any reachable broker is {age} old"));

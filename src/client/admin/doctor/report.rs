@@ -110,6 +110,7 @@ codes! {
     Reachable "reachable" "All brokers are reachable at their advertised addresses."
     Controller "controller" "The metadata quorum has a leader, and the leader's clock matches this host's."
     Topics "topics" "Every partition has a leader, and all its replicas are in sync."
+    ColumnCache "column-cache" "Reports the size of the column cache, unless it is empty. This finding is informational."
     GroupLag "group-lag" "Reports how far behind the group is. This finding is informational."
     Jobs "jobs" "No job is blocked or in the `failed`, `lost` or `retrying` state."
     NotChecked "not-checked" "A check could not run, for example because the broker does not support a required API."

@@ -85,6 +85,12 @@ impl JsonSchema {
         self.documents[0].1.text(self.root().value, key_order, &DocumentEdits::new())
     }
 
+    /// Returns the name and the text of the schema, and of each schema that it references.
+    pub(crate) fn document_texts(&self) -> Vec<(&str, String)> {
+        let text = |document: &Document| document.text(document.root(), KeyOrder::AsWritten, &DocumentEdits::new());
+        self.documents.iter().map(|(name, document)| (name.as_str(), text(document))).collect()
+    }
+
     /// Returns the schema as compact text with `edits` applied.
     pub fn edited(&self, edits: &DocumentEdits) -> String {
         self.documents[0].1.text(self.root().value, KeyOrder::AsWritten, edits)

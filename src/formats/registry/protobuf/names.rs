@@ -247,6 +247,11 @@ impl ProtoSchema {
         if normalize { self.root_as_written.clone().normalized().text() } else { self.root_as_written.text() }
     }
 
+    /// Returns the root file and the imported files, each with its path.
+    pub(crate) fn all_files(&self) -> &[(String, ProtoFile)] {
+        &self.files
+    }
+
     /// Returns the type with this full name.
     pub fn get(&self, name: &str) -> Option<ResolvedType<'_>> {
         let location = self.types.get(name)?;

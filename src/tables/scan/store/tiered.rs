@@ -9,7 +9,8 @@ use strandline_tiered::RemotePartitionDir;
 
 use super::ObjectStoreSource;
 use crate::source::{
-    PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource, last_batch_end,
+    LocalPartition, PartitionCursor, PartitionOffsetRange, RawRecordBatches, ScanSource, SharedScanSource,
+    last_batch_end,
 };
 use crate::{LocalLogSource, ScanError, SkippableOffsets};
 
@@ -61,6 +62,14 @@ impl ScanSource for TieredLogScanSource {
 
     fn is_local(&self) -> bool {
         self.remote.is_empty()
+    }
+
+    fn has_local_logs(&self) -> bool {
+        true
+    }
+
+    fn local_log(&self, partition: i32) -> Option<LocalPartition> {
+        self.local.local_log(partition)
     }
 
     fn checks_crcs(&self) -> bool {

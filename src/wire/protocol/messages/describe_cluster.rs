@@ -59,6 +59,8 @@ message! {
         certificates: Vec<CertificateHealth>,
         /// The problems diagnosed from the fields above.
         problems: Vec<HealthProblem>,
+        /// The size of the node's column cache.
+        column_cache_bytes: i64 [0+] tag 10000,
     }
 
     /// A voter of the metadata quorum.

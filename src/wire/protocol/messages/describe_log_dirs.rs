@@ -63,5 +63,7 @@ message! {
         /// Strandline extension, set by the leader of partition 0: the lag of the topic's Iceberg table, or -1 if there
         /// is no table.
         table_lag_ms: i64 [2+] tag 10001 ignorable = -1,
+        /// Strandline extension: the size of the replica's cached columns, which `partition_size` excludes.
+        column_cache_size: i64 [2+] tag 10002 ignorable,
     }
 }
