@@ -70,6 +70,7 @@ pub(super) async fn monitor_disk_space(
 /// Measures the free space, and frees some if the disk is full. Reports a write that could not be undone as a failure.
 fn check_disk_space(partitions: &LocalPartitions, failures: &LogDirFailureChannel) {
     let disk_space = &partitions.disk_space;
+    disk_space.column_cache().find_unopened_logs();
     disk_space.measure();
     if disk_space.was_full() && partitions.metadata.has_joined() {
         partitions.free_space();

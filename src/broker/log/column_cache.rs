@@ -8,6 +8,7 @@
 //! | this one | the size limit that all logs of a broker share, and eviction ([`ColumnCache`]) |
 //! | `names` | the file names |
 //! | `log_chunks` | one log's chunks, which are removed together with their records |
+//! | `unopened` | the chunks of the logs that the broker has not opened yet |
 //! | `access` | a scan's access to them, and the identity of a chunk ([`CachedChunks`]) |
 //!
 //! Crash: the files are never synced, so a log removes all of them after an unclean shutdown.
@@ -15,7 +16,9 @@
 mod access;
 mod log_chunks;
 pub(crate) mod names;
+mod unopened;
 
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 
@@ -23,6 +26,7 @@ use parking_lot::Mutex;
 
 pub use self::access::{CachedChunks, ChunkFiles, ChunkIdentity};
 pub(crate) use self::log_chunks::LogChunks;
+use self::unopened::UnopenedLogs;
 use crate::fs::SharedFs;
 
 /// The cache takes at most the spare disk space divided by this value.
@@ -42,13 +46,15 @@ pub struct ColumnCache {
     counter: AtomicU64,
     /// The logs that have had a chunk.
     logs: Mutex<Vec<Weak<LogChunks>>>,
+    unopened: UnopenedLogs,
 }
 
 impl ColumnCache {
-    /// Creates a cache that stores nothing until it has a limit and knows the spare disk space.
-    pub(crate) fn new(fs: SharedFs) -> Arc<ColumnCache> {
+    /// Creates the cache of the log directory `root`, if there is one. It stores nothing until it has a limit and knows the spare disk space.
+    pub(crate) fn new(fs: SharedFs, root: Option<PathBuf>) -> Arc<ColumnCache> {
+        let unopened = UnopenedLogs::new(root.filter(|_| fs.remote().is_none()));
         let (configured_limit, effective_limit, bytes, counter, logs) = Default::default();
-        Arc::new(ColumnCache { fs, configured_limit, effective_limit, bytes, counter, logs })
+        Arc::new(ColumnCache { fs, configured_limit, effective_limit, bytes, counter, logs, unopened })
     }
 
     /// Sets the size limit, which applies from the next measurement of the disk. Zero disables the cache. Returns
@@ -73,7 +79,8 @@ impl ColumnCache {
     }
 
     /// Removes all chunks. Returns whether there were any.
-    pub(crate) fn clear(&self) -> bool {
+    pub(crate) fn clear(self: &Arc<Self>) -> bool {
+        self.find_unopened_logs();
         self.effective_limit.store(0, Ordering::Relaxed);
         self.evict(0, None)
     }
@@ -101,7 +108,8 @@ impl ColumnCache {
 
     /// Adds `bytes` to the size, or returns `false` if they do not fit. A topic never evicts its own chunks, because
     /// repeated scans would then miss every one of them.
-    fn reserve(&self, topic: &str, bytes: u64) -> bool {
+    fn reserve(self: &Arc<Self>, topic: &str, bytes: u64) -> bool {
+        self.find_unopened_logs();
         if !self.has_room(topic, bytes) {
             return false;
         }

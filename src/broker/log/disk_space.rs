@@ -106,11 +106,17 @@ pub(crate) fn is_bulk(path: &Path) -> bool {
     !is_metadata && (has_records || name.ends_with(".log.cleaned") || name.starts_with("object-store-cache."))
 }
 
+impl Drop for DiskSpace {
+    fn drop(&mut self) {
+        self.column_cache.close();
+    }
+}
+
 impl DiskSpace {
     /// Creates a tracker for the log directory `root`, which does not have to exist yet.
     pub fn new(fs: SharedFs, root: PathBuf, reserve: DiskSpaceReserve, has_reserve_file: bool) -> DiskSpace {
         DiskSpace {
-            column_cache: ColumnCache::new(fs.clone()),
+            column_cache: ColumnCache::new(fs.clone(), Some(root.clone())),
             fs,
             root,
             has_reserve_file,

@@ -267,7 +267,7 @@ impl ReadOnlyDataDir {
             last_stable: 0,
             ended_txns: None,
         };
-        let chunks = LogChunks::read_only(&ColumnCache::new(RealFs::shared()), Path::new(""), &[]);
+        let chunks = LogChunks::read_only(&ColumnCache::new(RealFs::shared(), None), Path::new(""), &[]);
         let shared = SharedLogState { view: RwLock::new(view), readers: Arc::default(), chunks };
         ReadOnlyLog {
             reader: LogReader { shared: Arc::new(shared), check_crcs: true, stop_offset: Offset::MAX },

@@ -16,7 +16,8 @@ import strandline as sl
 from support.compaction import EAGER, compact_away
 from support.waiting import until
 
-ROWS = 12_000
+#: The smallest number of `orders` that is worth a chunk.
+ROWS = 1_500
 MAPS = Path("/proc/self/maps")
 TOTALS = "SELECT city, sum(amount), max(day), max(timestamp) FROM orders GROUP BY city ORDER BY city"
 FORMATS = ["json", "avro", "protobuf", "json-schema"]
@@ -30,6 +31,7 @@ def orders(first: int = 0, count: int = ROWS) -> pl.DataFrame:
         amount=number % 97,
         day=pl.format("2026-03-1{}", number % 9),
         address=pl.struct(street=pl.format("a street that is named after house {}", number), floor=number % 5),
+        note=pl.lit("Please ring twice. " * 20),
     )
 
 
@@ -113,7 +115,7 @@ def test_readers_get_the_same_results_as_without_the_cache(
     cluster: sl.Cluster, remote: sl.Client, value_format: str
 ) -> None:
     cluster.create_topic("orders", num_partitions=2)
-    send(cluster, orders(count=2 * ROWS), value_format=value_format)
+    send(cluster, orders(count=3 * ROWS), value_format=value_format)
 
     def results(source: sl.Cluster | sl.Client) -> list[object]:
         topic = source.topic("orders")
@@ -131,9 +133,11 @@ def test_readers_get_the_same_results_as_without_the_cache(
 
     expected = results(remote)
     assert results(cluster) == expected
+    assert results(cluster) == expected
     stored = files(cluster.data_dir)
     assert stored
-    assert results(cluster) == expected
+    cluster.sql(TOTALS).fetchall()
+    read(cluster)
     assert files(cluster.data_dir) == stored
 
 
@@ -226,18 +230,18 @@ def test_cache_survives_a_restart_and_open_log_only_reads_it(cluster: sl.Cluster
     stored = files(tmp_path)
     cluster.close()
 
-    with sl.open_log(tmp_path / "data") as directory:
-        assert is_cached(directory.topic("orders").to_pyarrow(value_format="json")["amount"])
-        assert read(directory).equals(expected)
-        assert read(directory, "uncached").equals(read(directory, "uncached"))
+    directory = sl.open_log(tmp_path / "data")
+    assert is_cached(directory.topic("orders").to_pyarrow(value_format="json")["amount"])
+    assert read(directory).equals(expected)
+    assert read(directory, "uncached").equals(read(directory, "uncached"))
     assert not files(tmp_path, "uncached")
 
     with sl.Cluster(tmp_path / "data") as restarted:
         assert is_cached(restarted.topic("orders").to_pyarrow(value_format="json")["amount"])
     assert files(tmp_path) == stored
 
-    sl.Cluster(tmp_path / "data", log_column_cache_bytes=0).close()
-    assert not files(tmp_path)
+    with sl.Cluster(tmp_path / "data", log_column_cache_bytes=0):
+        until("the unopened log's columns are gone", lambda: not files(tmp_path))
 
 
 def test_deleting_records_or_a_topic_removes_their_columns(cluster: sl.Cluster) -> None:
@@ -261,12 +265,12 @@ def test_compaction_removes_the_cached_copy_of_a_deleted_record() -> None:
         fill(cluster)
 
         def has_copy() -> bool:
-            return any(b"house 4711" in path.read_bytes() for path in files(cluster.data_dir))
+            return any(b"house 711" in path.read_bytes() for path in files(cluster.data_dir))
 
         assert has_copy()
-        compact_away(cluster, topic, "order 4711")
+        compact_away(cluster, topic, "order 711")
         assert not has_copy()
-        assert "order 4711" not in fill(cluster)["key"]
+        assert "order 711" not in fill(cluster)["key"]
 
 
 def test_snapshots_and_forks_omit_the_cache(cluster: sl.Cluster, tmp_path: Path) -> None:
@@ -301,7 +305,7 @@ def test_files_of_a_copy_with_other_records_are_not_used(tmp_path: Path) -> None
 def test_another_registry_gives_its_own_result(cluster: sl.Cluster, tmp_path: Path) -> None:
     def register(registry: sl.Cluster, first: str, second: str) -> None:
         fields = [{"name": first, "type": "string"}, {"name": second, "type": "string"}]
-        rows = orders().select("id", a="city", b=pl.col("address").struct.field("street"))
+        rows = orders().select("id", a="city", b="note")
         schema = json.dumps({"type": "record", "name": "Order", "fields": fields})
         send(registry, rows, value=[first, second], schema=schema)
 
@@ -314,8 +318,7 @@ def test_another_registry_gives_its_own_result(cluster: sl.Cluster, tmp_path: Pa
     shutil.rmtree(tmp_path / "data" / "_schemas-0")
     shutil.copytree(tmp_path / "other" / "_schemas-0", tmp_path / "data" / "_schemas-0")
 
-    with sl.open_log(tmp_path / "data") as directory:
-        assert read(directory)["b"].equals(cached["a"])
+    assert read(sl.open_log(tmp_path / "data"))["b"].equals(cached["a"])
 
 
 def test_limit_evicts_other_topics_and_then_stops_filling(cluster: sl.Cluster) -> None:

@@ -114,6 +114,18 @@ impl LogChunks {
         names: &[String],
         trusted_offsets: &Range<Offset>,
     ) -> Arc<LogChunks> {
+        cache.unopened.hand_over(dir);
+        LogChunks::adopt(cache, topic, dir, names, trusted_offsets)
+    }
+
+    /// Like [`LogChunks::open`], for a directory that nothing else owns.
+    pub(super) fn adopt(
+        cache: &Arc<ColumnCache>,
+        topic: &str,
+        dir: &Path,
+        names: &[String],
+        trusted_offsets: &Range<Offset>,
+    ) -> Arc<LogChunks> {
         let chunks = LogChunks::new(cache, topic, dir);
         let mut state = chunks.state.lock();
         state.is_owned = true;

@@ -102,7 +102,7 @@ impl FileCache {
         let tick = AtomicU64::new(0);
         FileCache {
             pool: Arc::new(FileCacheInner {
-                column_cache: Mutex::new(ColumnCache::new(fs.clone())),
+                column_cache: Mutex::new(ColumnCache::new(fs.clone(), None)),
                 fs,
                 limit,
                 shares_process_limit: scope == LimitScope::Process,

@@ -102,7 +102,12 @@ impl Topic {
             let value = value(self.serial, dice, is_messy);
             let key = dice.below(400).to_string();
             let headers = dice.one_in(4).then_some(Header { key: b"h", value: Some(b"x") });
-            builder.append(NOW + dice.below(100), Some(key.as_bytes()), value.as_deref().map(str::as_bytes), headers);
+            builder.append(
+                NOW + dice.below(100),
+                Some(key.as_bytes()),
+                value.as_deref().map(str::as_bytes),
+                headers.into_iter(),
+            );
         }
         self.logs[index].append_as_leader(builder.build().unwrap(), 0, NOW).unwrap();
     }
