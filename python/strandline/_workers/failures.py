@@ -28,7 +28,7 @@ class FailureKind(Enum):
     OUTAGE = "outage"
     FATAL = "fatal"
     UNKNOWN = "unknown"
-    # The `OutageDetector` turns some unknown failures into these.
+    # `outage.decide` turns some unknown failures into these.
     SUSPECTED_OUTAGE = "suspected outage"
     STUCK = "stuck"
 

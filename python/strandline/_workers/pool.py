@@ -18,7 +18,7 @@ from strandline._base.clock import monotonic
 from strandline._workers.control import TICK
 from strandline._workers.failures import Failure, FailureClassifier, FailureKind
 from strandline._workers.handlers import WrongHandler
-from strandline._workers.outage import FAILURES_TO_PAUSE, OutageDetector
+from strandline._workers.outage import Action, CallHistory, FailedCall, NextAttempt, PauseChange, decide
 from strandline._workers.pause import Pause, outage_retry_delay
 from strandline._workers.read_ahead import ReadAhead
 from strandline._workers.reporting import FailureLog, batch_location, describe
@@ -41,8 +41,6 @@ CURRENT_MESSAGES: ContextVar[list[Any] | None] = ContextVar("strandline_messages
 
 # The numbers of done and failed messages. This is a plain tuple because one may be built per message.
 type DoneAndFailedCounts = tuple[int, int]
-# After this many failures in a row, splitting a batch is pointless until a call succeeds.
-FAILURES_TO_STOP_SPLITTING = 20
 
 
 class Verdict(Enum):
@@ -59,6 +57,8 @@ class Attempt(NamedTuple):
     verdict: Verdict
     # Set if the handler raised.
     failure: Failure | None = None
+    # The default applies to an interrupted attempt, which uses up no retry.
+    action: Action = Action(FailureKind.FATAL, NextAttempt.FREE)
 
 
 SUCCEEDED = Attempt(Verdict.DONE)
@@ -114,7 +114,7 @@ class Pool[M: Message]:
         self.log = FailureLog(rules.max_retries + 1)
 
         self.schedule: Schedule[M] = Schedule(rules.ordering_keys, rules.batch_size, rules.max_wait)
-        self._outages = OutageDetector()
+        self._history = CallHistory()
         # The tasks whose last failure did not use up a retry. They are retried right after the next success.
         self._awaiting_success: set[Task[M]] = set()
         self._pause: Pause | None = None
@@ -233,7 +233,7 @@ class Pool[M: Message]:
         # Of the parts of a batch, the smallest is the closest to a single message.
         tasks = (retry.task for retry in self.schedule.retries)
         oldest = min(tasks, key=lambda task: (task.history.first_failed_at, len(task.messages)), default=None)
-        if oldest is None or self.rules.retries is not None or not self._outages.is_stuck(oldest, now):
+        if oldest is None or self.rules.retries is not None or not self._history.is_stuck(oldest, now):
             return False
         self.schedule.advance_retries({oldest}, -math.inf)
         return True
@@ -247,7 +247,8 @@ class Pool[M: Message]:
     async def _after_failure(self, task: Task[M], raised: BaseException) -> Attempt:
         """Handle a handler's exception."""
         error = self._attempt_error(task, raised)
-        failure = Failure(self._classify(task, raised), error)
+        action = self._decide(task, self._classifier.classify(raised))
+        failure = Failure(action.kind, error)
         messages = task.messages
         location = batch_location(messages)
         if failure.kind is FailureKind.FATAL:
@@ -257,7 +258,7 @@ class Pool[M: Message]:
             text = "%s was committed by its handler's transaction, and the handler then raised: %r"
             LOG.warning(text, location, error, exc_info=error)
             await self._finish_messages(messages, task)
-            return Attempt(Verdict.DONE, failure)
+            return Attempt(Verdict.DONE, failure, action)
 
         acknowledged = [message for message in messages if self.outcomes.is_decided(message)]
         if len(acknowledged) == len(messages):
@@ -265,33 +266,34 @@ class Pool[M: Message]:
             # Without batching, the message continues to `give_up` below, which respects the handler's decision.
             if self._is_batched:
                 await self._finish_messages(messages, task)
-                return Attempt(Verdict.DONE, failure)
+                return Attempt(Verdict.DONE, failure, action)
         else:
             # Messages that the handler acknowledged before it raised are not retried.
             await self._finish_messages(acknowledged, task)
             task.acknowledged_messages = acknowledged
             self.log.log_failure(task, failure)
-            if self._has_another_attempt(task, failure.kind):
-                return Attempt(Verdict.RETRY, failure)
+            # The fate of a message whose partition was released is up to its next owner.
+            is_released = task.ownership is not Ownership.OWNED and bool(task.dropped)
+            if is_released or action.next_attempt is not NextAttempt.NEVER:
+                return Attempt(Verdict.RETRY, failure, action)
 
         await self.outcomes.give_up(messages[0], failure, task.history.used_attempts + 1)
-        return Attempt(Verdict.GIVEN_UP, failure)
+        return Attempt(Verdict.GIVEN_UP, failure, action)
 
-    def _classify(self, task: Task[M], raised: BaseException) -> FailureKind:
-        """Return the meaning of a handler's exception, given the results of the other calls."""
-        kind = self._classifier.classify(raised)
-        if kind is not FailureKind.UNKNOWN:
-            return kind
+    def _decide(self, task: Task[M], kind: FailureKind) -> Action:
+        """Add a failure to the history of the pool and of its task, and return the action that it requires."""
         with self._lock:
-            return self._outages.judge(task, monotonic(), always_counts=self._counts_every_failure())
+            now = monotonic()
+            schedule = self.schedule
+            is_draining = schedule.is_flushing and not schedule.has_new_messages
+            call = FailedCall(task, kind, now, self.is_paused, is_draining, schedule.blocked_key_count)
+            self._history, action = decide(self.rules, self._history, call)
 
-    def _counts_every_failure(self) -> bool:
-        """Return whether `retries` is given, or a bounded run has reached its last messages."""
-        if self.rules.retries is not None:
-            return True
-        # No success can follow without new messages. In an outage, however, they may only be blocked by their keys.
-        is_held_up = self._outages.suspects_outage and self.schedule.blocked_key_count >= FAILURES_TO_PAUSE
-        return self.schedule.is_flushing and not self.schedule.has_new_messages and not is_held_up
+            if kind is FailureKind.UNKNOWN:
+                task.history = task.history.after_failure(now)
+            for refunded in action.refunded_tasks:
+                refunded.history = refunded.history.after_refund()
+            return action
 
     def _attempt_error(self, task: Task[M], error: BaseException) -> Exception:
         """Return the exception with which an attempt failed. Raise any that must stop the pool instead."""
@@ -322,36 +324,26 @@ class Pool[M: Message]:
             # The exception of a background task goes unnoticed until the task is awaited.
             LOG.error("process() is stopping because of a fatal error on %s: %s", location, describe(error))
 
-    def _has_another_attempt(self, task: Task[M], kind: FailureKind) -> bool:
-        """Return whether a failed task is retried or split. Only a message that fails alone is given up."""
-        # The fate of a message whose partition was released is up to its next owner.
-        is_released = task.ownership is not Ownership.OWNED and bool(task.dropped)
-        if is_released or len(task.messages) > 1:
-            return True
-        if kind is FailureKind.UNKNOWN:
-            return task.history.used_attempts < self.rules.max_retries
-        return kind not in (FailureKind.BAD_MESSAGE, FailureKind.STUCK)
-
     async def _finish_messages(self, messages: list[M], task: Task[M]) -> None:
         for message in self.outcomes.finish(messages):
             await self.outcomes.give_up(message, None, task.history.used_attempts + 1)
 
     def _end_attempt(self, task: Task[M], attempt: Attempt) -> bool:
         """Record the result of an attempt. Return whether idle workers must recompute when their next task is due."""
-        verdict, failure = attempt
+        verdict, failure, action = attempt
         is_retried = verdict is Verdict.RETRY
         was_paused = self._pause is not None
         affects_idle_workers = is_retried or was_paused or task is self.schedule.isolated_task
         if failure is not None:
-            self._record_failure(task, failure)
+            self._update_pause(task, failure, action.pause)
         elif not is_retried:
-            self._outages.record_success(task, monotonic())
+            self._history = self._history.after_success(task.started_at, monotonic())
             if was_paused:
                 self._end_pause()
 
         if is_retried:
             self._count_outcomes(list(task.acknowledged_messages), is_done=True)
-            self._schedule_retry(task, FailureKind.FATAL if failure is None else failure.kind)
+            self._schedule_retry(task, action.next_attempt)
         else:
             if task.ownership is Ownership.RECLAIMED:
                 # The worker may have reported these messages just before they were reclaimed.
@@ -364,20 +356,16 @@ class Pool[M: Message]:
             self._end_pause()
         return affects_idle_workers
 
-    def _record_failure(self, task: Task[M], failure: Failure) -> None:
+    def _update_pause(self, task: Task[M], failure: Failure, change: PauseChange) -> None:
         """Begin, continue or end the pause after a failed call."""
         now = monotonic()
-        kind = failure.kind
         self._awaiting_success.discard(task)
-        is_outage = kind in (FailureKind.OUTAGE, FailureKind.SUSPECTED_OUTAGE)
-        if kind is FailureKind.UNKNOWN and self.rules.retries is None:
-            if self._counts_every_failure():
-                self._end_pause()
-            else:
-                is_outage = self._outages.suspects_outage
+        if change is PauseChange.RESUME:
+            self._end_pause()
 
+        is_outage = change is PauseChange.PAUSE
         if self._pause is not None:
-            self._pause.record_failure(task, now, is_bad_message=kind is FailureKind.BAD_MESSAGE)
+            self._pause.record_failure(task, now, is_bad_message=failure.kind is FailureKind.BAD_MESSAGE)
         elif is_outage:
             self._pause = Pause(task, now)
             self._meter.set_paused(is_paused=True)
@@ -395,26 +383,20 @@ class Pool[M: Message]:
             self.schedule.advance_retries(self._awaiting_success, monotonic())
             self._awaiting_success.clear()
 
-    def _schedule_retry(self, task: Task[M], kind: FailureKind) -> None:
+    def _schedule_retry(self, task: Task[M], next_attempt: NextAttempt) -> None:
         """Split a failed batch, or schedule the task's next attempt."""
         now = monotonic()
-        if len(task.messages) > 1 and not self._must_back_off_whole(task, kind):
+        if next_attempt is NextAttempt.SPLIT:
             self.schedule.schedule_retry(task, now, split=True)
         # Only an ordinary failure uses up one of the task's retries. An outage has its own counter and backoff.
-        elif kind is FailureKind.UNKNOWN:
+        elif next_attempt is NextAttempt.COUNTED:
             task.history = task.history._replace(used_attempts=task.history.used_attempts + 1)
             self.schedule.schedule_retry(task, now + self.rules.retry_delay(task.history.used_attempts))
         else:
             task.history = task.history._replace(outage_failures=task.history.outage_failures + 1)
             self.schedule.schedule_retry(task, now + outage_retry_delay(task.history.outage_failures))
-            if kind is FailureKind.SUSPECTED_OUTAGE:
+            if next_attempt is NextAttempt.AFTER_SUCCESS:
                 self._awaiting_success.add(task)
-
-    def _must_back_off_whole(self, batch: Task[M], kind: FailureKind) -> bool:
-        """Return whether a batch uses up a retry instead of being split, because every call fails without a pause."""
-        is_all_failing = kind is FailureKind.UNKNOWN and self._outages.first_failures >= FAILURES_TO_STOP_SPLITTING
-        has_retries_left = batch.history.used_attempts < self.rules.max_retries
-        return is_all_failing and not self.is_paused and batch.stage is Stage.RETRIED and has_retries_left
 
     def _count_outcomes(self, messages: list[M], *, is_done: bool) -> None:
         done, failed = self.outcomes.count(messages, is_done=is_done)

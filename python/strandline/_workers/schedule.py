@@ -72,6 +72,15 @@ class FailureHistory(NamedTuple):
     first_failed_at: float = math.inf
     last_failed_at: float = math.inf
 
+    def after_failure(self, now: float) -> FailureHistory:
+        """Return the history with the time of another undeclared failure."""
+        return self._replace(first_failed_at=min(self.first_failed_at, now), last_failed_at=now)
+
+    def after_refund(self) -> FailureHistory:
+        """Return the history without the retry that was last used up."""
+        # The first failure always counts. Another thread may not have added the refunded one yet.
+        return self._replace(used_attempts=max(self.used_attempts - 1, 1))
+
 
 class Task[M: Message]:
     """Messages that the handler processes in one call. The defaults are class attributes, which keeps a task cheap."""
