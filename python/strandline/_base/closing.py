@@ -20,23 +20,59 @@ from strandline._strandline import _at_exit
 if TYPE_CHECKING:
     import asyncio
     from collections.abc import Iterator
-    from types import FrameType
+    from types import CodeType, FrameType
 
-# The outermost frame of the main thread.
-_program: FrameType | None = None
+# The `sys.monitoring` tool IDs that Python does not reserve for debuggers, profilers and the like.
+_TOOL_IDS = (4, 3)
+_TOOL_NAME = "strandline"
 _LAST_THREAD = "strandline-exit"
 _TASK_ENDS: weakref.WeakKeyDictionary[asyncio.Task[Any], TaskEnd] = weakref.WeakKeyDictionary()
 
 
+class _Program:
+    """The outermost frame of the main thread. It counts as completed only once the interpreter reports its return.
+
+    Exit hooks cannot otherwise tell a return from `sys.exit`. Without the report, the last messages are redelivered.
+    """
+
+    def __init__(self) -> None:
+        self.frame: FrameType | None = None
+        self.has_returned = False
+
+    def watch(self, frame: FrameType) -> None:
+        """Watch the outermost caller of a frame. No other code is instrumented."""
+        while frame.f_back is not None:
+            frame = frame.f_back
+        if frame is self.frame:
+            return
+        self.frame = frame
+        self.has_returned = False
+
+        monitoring = sys.monitoring
+        for tool_id in _TOOL_IDS:
+            with suppress(ValueError):
+                monitoring.use_tool_id(tool_id, _TOOL_NAME)
+            if monitoring.get_tool(tool_id) == _TOOL_NAME:
+                monitoring.register_callback(tool_id, monitoring.events.PY_RETURN, self._note_return)
+                monitoring.set_local_events(tool_id, frame.f_code, monitoring.events.PY_RETURN)
+                return
+
+    def _note_return(self, _code: CodeType, _offset: int, _result: object) -> None:
+        if sys._getframe(1) is self.frame:
+            self.has_returned = True
+
+
+_PROGRAM = _Program()
+
+
 def watch_exit(frames: dict[int, FrameType]) -> None:
     """Prepare a process that has a client for exit. `frames` maps thread IDs to their current frames."""
-    global _program
     main_thread = threading.main_thread()
     is_readable = threading.current_thread() is main_thread or can_inspect_other_threads()
     frame = frames.get(main_thread.ident or 0) if is_readable else None
-    while frame is not None:
-        _program = frame
-        frame = frame.f_back
+    # After the script has ended, the main thread runs exit hooks, whose return says nothing about the script.
+    if frame is not None and main_thread.is_alive():
+        _PROGRAM.watch(frame)
 
     if "multiprocessing.util" in sys.modules:
         _CHILD_EXIT.register()
@@ -105,9 +141,7 @@ _CHILD_EXIT = _ChildExit()
 
 def has_program_returned() -> bool:
     """Return whether the main script ran to completion, rather than exiting through an exception or `sys.exit`."""
-    from opcode import opname
-
-    return _program is not None and opname[_program.f_code.co_code[_program.f_lasti]].startswith("RETURN_")
+    return _PROGRAM.has_returned
 
 
 def is_exiting_cleanly() -> bool:
@@ -121,7 +155,7 @@ def is_failing() -> bool:
     if sys.exc_info()[1] is not None:
         return not is_exiting_cleanly()
     uncaught = getattr(sys, "last_traceback", None)
-    return uncaught is not None and uncaught.tb_frame is _program
+    return uncaught is not None and uncaught.tb_frame is _PROGRAM.frame
 
 
 def is_orderly_call() -> bool:
@@ -133,7 +167,7 @@ def is_orderly_call() -> bool:
 
     is_main = threading.current_thread() is threading.main_thread()
     uncaught = getattr(sys, "last_traceback", None)
-    if is_main and (not threading.main_thread().is_alive() or (uncaught and uncaught.tb_frame is _program)):
+    if is_main and (not threading.main_thread().is_alive() or (uncaught and uncaught.tb_frame is _PROGRAM.frame)):
         # The caller is an `atexit` hook or `sys.excepthook`.
         return has_program_returned()
 

@@ -353,3 +353,29 @@ def test_seek_before_first_assignment_takes_effect_once_assigned(
             return [message.offset for message in consumer]
 
     assert (asyncio.run(read_later()) if kind.startswith("asyncio") else read()) == list(range(first, 10))
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "expected"),
+    [
+        ("", "", 1),
+        ("", "sys.exit(0)", 0),
+        ("", "atexit.register(lambda: sl.connect(sys.argv[1]).close()); sys.exit(0)", 0),
+        ("sys.monitoring.use_tool_id(4, 'other')", "", 1),
+        ("sys.monitoring.use_tool_id(4, 'other'); sys.monitoring.use_tool_id(3, 'other')", "", 0),
+    ],
+    ids=["return", "sys.exit", "client in an exit hook", "one tool ID taken", "all tool IDs taken"],
+)
+def test_exit_commits_the_last_message_only_if_the_script_has_returned(
+    cluster: sl.Cluster, ten: sl.Topic, before: str, after: str, expected: int
+) -> None:
+    lines = [
+        "import atexit, sys, strandline as sl",
+        before,
+        "consumer = sl.connect(sys.argv[1]).consumer(sys.argv[2], group_id=sys.argv[2], auto_offset_reset='earliest')",
+        "next(consumer)",
+        after,
+    ]
+    command = [sys.executable, "-c", "\n".join(lines), cluster.bootstrap_servers, ten.name]
+    subprocess.run(command, timeout=120, check=True)
+    assert committed(cluster, ten) == expected
