@@ -1,22 +1,23 @@
 """Filter pushdown: finds the offset ranges that can match a query's filter.
 
-Only comparisons of the offset, partition or timestamp with a constant are used, alone or in a conjunction. Other
-conditions are ignored. The result is therefore a superset of the matching offsets, and the reader must still apply the
-full filter.
+Only the bounds that a filter places on the offset, partition or timestamp are used. Other conditions are ignored. The
+result is therefore a superset of the matching offsets, and the reader must still apply the full filter.
 """
 
 from __future__ import annotations
 
-import datetime as dt
 import json
-import re
+from bisect import bisect_left
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
+from strandline.scan import _reading as reading
+
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     import polars as pl
+    import pyarrow as pa
     import pyarrow.compute as pc
 
     from strandline._strandline import NativeScan
@@ -48,7 +49,7 @@ class _Bounds:
         return self.least.get(column, value) <= value <= self.greatest.get(column, value)
 
 
-def narrow(scan: NativeScan, comparisons: Iterator[Comparison]) -> NativeScan:
+def narrow(scan: NativeScan, comparisons: Iterable[Comparison]) -> NativeScan:
     """Restrict the scan to the offsets that can satisfy the comparisons."""
     if scan.most is not None:
         # The limit applies before the filter, so narrowing the scan would change the result.
@@ -128,66 +129,46 @@ def _polars_constant(literal: Any) -> int | None:
             return None
 
 
-def of_pyarrow(filter: pc.Expression) -> Iterator[Comparison]:
-    """Find the comparisons in a pyarrow expression by parsing its string representation."""
-    text = str(filter)
-    # Skip expressions with string or binary literals, whose contents could confuse the parser.
-    if '"' not in text and "'" not in text:
-        yield from _of_text(text)
+def of_pyarrow(filter: pc.Expression, scan: NativeScan) -> Iterator[Comparison]:
+    """Find the bounds that a pyarrow expression places on a scan's offset, partition and timestamp."""
+    schema = reading.schema(scan)
+    candidates = {
+        "partition": range(max((partition for partition, _, _ in scan.ranges), default=0) + 1),
+        "offset": range(max((end for _, _, end in scan.ranges), default=0) + 1),
+        "timestamp": range(_LAST_TIME + 1),
+    }
+    for name, content in scan.columns:
+        if content in candidates:
+            yield from _column_bounds(filter, schema, name, candidates[content])
 
 
-_COMPARISON = re.compile(r"(?P<name>\w+) (?P<operator><=|>=|<|>|==) (?P<value>.+)")
+def _column_bounds(filter: pc.Expression, schema: pa.Schema, name: str, values: range) -> Iterator[Comparison]:
+    """Bisect for the least and the greatest of a column's `values` that pyarrow cannot rule out."""
+    import pyarrow.dataset as ds
+    from pyarrow.fs import LocalFileSystem
 
+    from strandline._base.arrow import integer
 
-def _of_text(text: str) -> Iterator[Comparison]:
-    inside = _unwrapped(text.strip())
-    parts = _split(inside, " and ")
-    if len(parts) > 1:
-        for part in parts:
-            yield from _of_text(part)
+    def may_match(guarantee: pc.Expression) -> bool:
+        # pyarrow omits a file whose partition guarantee contradicts the filter. Listing files never opens them.
+        dataset = ds.FileSystemDataset.from_paths(
+            ["unopened"], schema, ds.IpcFileFormat(), LocalFileSystem(), partitions=[guarantee]
+        )
+        return bool([*dataset.get_fragments(filter)])
+
+    column = ds.field(name)
+    column_field = schema.field(name)
+    # A time range would exclude the records that have no timestamp.
+    if column_field.nullable and may_match(column.is_null()):
         return
 
-    match = _COMPARISON.fullmatch(inside)
-    value = _pyarrow_constant(match["value"]) if match else None
-    if match and value is not None:
-        yield match["name"], match["operator"], value
+    def may_match_up_to(value: int) -> bool:
+        return may_match(column <= integer(value).cast(column_field.type))
 
+    def may_match_from(value: int) -> bool:
+        return may_match(column >= integer(value).cast(column_field.type))
 
-def _unwrapped(text: str) -> str:
-    """Remove the parentheses that enclose the whole expression."""
-    # In `(a) and (b)`, the outer parentheses are not a pair: removing them leaves an unmatched `)`.
-    while text.startswith("(") and text.endswith(")") and len(_split(text[1:-1], ")")) == 1:
-        text = text[1:-1].strip()
-    return text
-
-
-def _split(text: str, separator: str) -> list[str]:
-    """Split at each `separator` outside parentheses."""
-    parts = []
-    depth = 0
-    start = 0
-    position = 0
-    while position < len(text):
-        if depth == 0 and text.startswith(separator, position):
-            parts.append(text[start:position])
-            position = start = position + len(separator)
-            continue
-
-        if text[position] == "(":
-            depth += 1
-        elif text[position] == ")":
-            depth -= 1
-        position += 1
-    return [*parts, text[start:]]
-
-
-def _pyarrow_constant(text: str) -> int | None:
-    """Parse an integer, or a whole-millisecond UTC timestamp as epoch milliseconds. Return `None` otherwise."""
-    if re.fullmatch(r"-?\d+", text):
-        return int(text)
-    match = re.fullmatch(r"(\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)(?:\.(\d{3})0*)?Z", text)
-    if not match:
-        return None
-
-    moment = dt.datetime.strptime(match[1], "%Y-%m-%d %H:%M:%S").replace(tzinfo=dt.UTC)
-    return int(moment.timestamp()) * 1000 + int(match[2] or 0)
+    if not may_match_up_to(values[0]):
+        yield name, ">=", bisect_left(values, True, key=may_match_up_to)
+    if not may_match_from(values[-1]):
+        yield name, "<", bisect_left(values, True, key=lambda value: not may_match_from(value))

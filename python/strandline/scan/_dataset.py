@@ -110,7 +110,7 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
             # pyarrow cannot list a filter's columns, so also read every column whose name appears in its string form.
             expression = "" if filter is None else str(filter)
             scan = reading.only(scan, [name for name, _ in scan.columns if name in columns or name in expression])
-        return scan if filter is None else narrow(scan, of_pyarrow(filter))
+        return scan if filter is None else narrow(scan, of_pyarrow(filter, scan))
 
     def _read(self, columns: Columns, filter: pc.Expression | None, options: dict[str, Any]) -> _LazyResult:
         """Return the result's schema, and a lazy iterator over its batches."""

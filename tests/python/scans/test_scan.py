@@ -193,10 +193,41 @@ def test_filter_pushdown_narrows_ranges_and_keeps_results_exact(either: sl.Topic
         assert dataset.count_rows(filter=filter) == len(expected)
         if ranges is not None:
             assert list(sl.Scan(narrow(scan._native, of_polars(expression))).ranges.values()) == ranges
-            assert list(sl.Scan(narrow(scan._native, of_pyarrow(filter))).ranges.values()) == ranges
+            assert list(sl.Scan(narrow(scan._native, of_pyarrow(filter, scan._native))).ranges.values()) == ranges
     assert scan.scan_polars().select("key").head(2).collect().to_series().to_list() == ["k0", "k3"]
     relation = scan.to_duckdb()
     assert relation.filter('"offset" > 97 and partition = 2').project("key").fetchall() == [("k296",), ("k299",)]
+
+
+HALFWAY = dt.datetime.fromtimestamp(T0 / 1000 + 50, dt.UTC)
+
+
+@pytest.mark.filterwarnings("ignore:ranges may include rows")
+@pytest.mark.parametrize(
+    ("filter", "ranges"),
+    [
+        ((pc.field("offset") == 7) & (pc.field("key") != "(a) and (offset > 50)"), [(7, 8)] * 3),
+        ((pc.field("offset") == 3) | (pc.field("offset") == 5), [(3, 6)] * 3),
+        (pc.field("partition").isin([1]) & (pc.scalar(98) < pc.field("offset")), [(99, 100)]),
+        (pc.field("offset") > 1000, []),
+        (pc.field("offset") < 0, []),
+        (pc.field("offset") != 0, [(0, 100)] * 3),
+        (~(pc.field("offset") > 90), [(0, 91)] * 3),
+        (pc.field("offset").cast(pa.string()) < "2", [(0, 100)] * 3),
+        ((pc.field("offset") > 90) | (pc.field("key") == "k4"), [(0, 100)] * 3),
+        ((pc.field("timestamp") >= HALFWAY) & (pc.field("key") != "k4"), [(50, 100)] * 3),
+        ((pc.field("timestamp") >= HALFWAY) | pc.field("timestamp").is_null(), [(0, 100)] * 3),
+    ],
+    ids=str,
+)
+def test_a_pyarrow_filter_narrows_to_the_offsets_that_can_match(
+    numbers: sl.Topic, filter: pc.Expression, ranges: list[tuple[int, int]]
+) -> None:
+    scan = numbers.scan(key_format="text")
+    narrowed = sl.Scan(narrow(scan._native, of_pyarrow(filter, scan._native)))
+
+    assert list(narrowed.ranges.values()) == ranges
+    assert scan.dataset().to_table(filter=filter).to_pylist() == scan.to_pyarrow().filter(filter).to_pylist()
 
 
 def test_a_scan_is_written_to_parquet(numbers: sl.Topic, tmp_path: Path) -> None:
