@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from decimal import Decimal
-from itertools import product
 from typing import Any
 
 import pyarrow as pa
@@ -20,6 +19,7 @@ _LAST = 253_402_300_799_999
 NANOS = {"s": 10**9, "ms": 10**6, "us": 10**3, "ns": 1}
 _PARSED = pa.timestamp("us", "UTC")
 _PARSED_NANOS = pa.timestamp("ns", "UTC")
+_TIMESTAMP_TYPES = [pa.timestamp(unit, zone) for unit in ("us", "ns") for zone in (None, "UTC")]
 # The lengths at which a digit string must be epoch milliseconds, plus `None` for nulls. Eight digits could be a date.
 _MILLIS_LENGTHS = {*range(9, 16), None}
 # Numbers that look like Unix timestamps in seconds (2001 to 2103). `Producer.send` uses the same range.
@@ -45,19 +45,19 @@ def cast(cells: Any, kind: pa.DataType) -> Any:
 
 def as_dates(cells: Any) -> Any:
     """Parse ISO 8601 strings as dates or timestamps, like `parse_dates`. Return `None` for any other column."""
-    if not is_text(cells.type):
+    if not is_text(cells.type) or cells.null_count == len(cells):
         return None
-    texts = cells.cast(pa.large_string())
-    first = texts.drop_null()[:1]
-    if not len(first):
-        return None
+    return _cast_to_first(cells.cast(pa.large_string()), [pa.date32(), *_TIMESTAMP_TYPES])
 
-    timestamp_types = [pa.timestamp(unit, zone) for zone in (None, "UTC") for unit in ("us", "ns")]
-    for candidate_type in [pa.date32(), *timestamp_types]:
+
+def _cast_to_first(cells: Any, kinds: list[pa.DataType]) -> Any:
+    """Cast a column to the first of these types that represents all of its values. Return `None` if there is none."""
+    first = cells.drop_null()[:1]
+    for kind in kinds:
         # Try one value first, because a cast that fails for every value is slow.
         with suppress(pa.ArrowInvalid):
-            first.cast(candidate_type)
-            return texts.cast(candidate_type)
+            first.cast(kind)
+            return cells.cast(kind)
     return None
 
 
@@ -95,11 +95,9 @@ def parse_times(texts: Any, unit: str | None = None) -> Any:
     is_numeric = pc.all(pc.ascii_is_decimal(texts)).as_py()
     if is_numeric and {*pc.unique(pc.binary_length(texts)).to_pylist()} <= _MILLIS_LENGTHS:
         return pc.multiply(texts.cast(pa.int64()), integer(1000)).cast(_PARSED)
-    for precision, zone in product(("us", "ns"), ("UTC", None)):
-        # Try one value first, because a cast that fails for every value is slow.
-        with suppress(pa.ArrowInvalid):
-            texts[:1].cast(pa.timestamp(precision, zone))
-            return _narrowed(texts.cast(pa.timestamp(precision, zone)).cast(pa.timestamp(precision, "UTC")))
+    if (parsed := _cast_to_first(texts, _TIMESTAMP_TYPES)) is not None:
+        # Use microseconds, unless that would change a time.
+        return _cast_to_first(parsed, [_PARSED, _PARSED_NANOS])
 
     times = pa.array(convert.micros(texts.fill_null("").to_pylist()), pa.int64()).cast(_PARSED)
     digits = pc.struct_field(pc.extract_regex(texts, r"\d\d:?\d\d:?\d\d[.,]\d{6}(?P<nanos>\d{1,3})"), "nanos")
@@ -121,13 +119,6 @@ def in_zone(times: Any, zone: str, texts: Any = None) -> Any:
     instants = pc.assume_timezone(times.cast(pa.timestamp(unit)), zone, ambiguous="earliest", nonexistent="latest")
     instants = instants.cast(pa.timestamp(unit, "UTC"))
     return instants if texts is None else pc.if_else(is_local(texts), instants, times)
-
-
-def _narrowed(times: Any) -> Any:
-    """Convert timestamps to microseconds, unless that would change one of them."""
-    with suppress(pa.ArrowInvalid):
-        return times.cast(_PARSED)
-    return times
 
 
 def _with_nanos(times: Any, nanos: Any) -> Any:

@@ -40,7 +40,7 @@ from strandline._sending.objects import (
 )
 from strandline._sending.timestamps import check_iso_strings
 from strandline._strandline import _json_texts
-from strandline.scan import Scan, _reading as reading
+from strandline.scan import Scan, _query_results as query_results, _reading as reading
 
 if TYPE_CHECKING:
     import pandas
@@ -214,10 +214,10 @@ def checked(data: object) -> object:
 
 
 def record_columns(data: object) -> tuple[list[str], str | None]:
-    """Return the record columns of a scan, and the name of its undecoded value if that is the only other column."""
-    if not isinstance(data, Scan | reading.Exported):
-        return [], None
-    contents = dict((data._native if isinstance(data, Scan) else data.scan).columns)
+    """Return the record columns of a scan or query, and its undecoded value if that is the only other column."""
+    contents = query_results.contents_of(data)
+    if isinstance(data, Scan | reading.Exported):
+        contents = dict((data._native if isinstance(data, Scan) else data.scan).columns)
     names = [name for name in contents if name.removeprefix("record:") == contents[name] in _RECORD_PARTS]
     others = [name for name in contents if name not in names]
     if not others:

@@ -12,8 +12,6 @@ from strandline.scan import _reading as reading
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
-    import pyarrow as pa
-
     from strandline._strandline import NativeScan
 
 _HEADER_COLUMNS = (
@@ -56,7 +54,9 @@ def for_binding(
 
     `auto_format_scans` contains the scans whose value format was detected by "auto". `options` are the read options.
     """
-    names = {name for parts in _column_references(read) for name in parts}
+    from strandline.scan._arrays import nested_fields
+
+    names = {name.lower() for parts in syntax.column_references(syntax.nodes(read.trees)) for name in parts}
     unknown = unknown_columns(read, scans)
     unknown_headers = [parts for parts in unknown if any(part.startswith(HEADER_PREFIXES) for part in parts)]
     if unknown_headers:
@@ -78,9 +78,9 @@ def for_binding(
         if value_format == "json" and fields == {"schema", "payload"}:
             yield f'Topic {scan.topic} has Kafka Connect envelopes: pass value_format="connect" to decode them'
         if value_format == "json" and scan.is_inferred and not unknown:
-            for path, field in _nested(field for field in reading.schema(scan) if field.name in fields):
+            for parent, field in nested_fields(field for field in reading.schema(scan) if field.name in fields):
                 if field.name.lower() in names and needs("pyarrow", "sql").types.is_temporal(field.type):
-                    yield parsed_as_time(path, f"topic {scan.topic}")
+                    yield parsed_as_time(parent + field.name, f"topic {scan.topic}")
 
     flat_scans = [scan for scan in scans if scan.formats[1] != "json-list"]
     has_fields = any(content == "field" for scan in flat_scans for _, content in scan.columns)
@@ -92,25 +92,13 @@ def _unnest_advice(scan: NativeScan) -> str:
     return f'read FROM (SELECT unnest(value, max_depth := 2) FROM "{scan.topic}") to get one row per object'
 
 
-def _nested(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[tuple[str, pa.Field]]:
-    """Yield each field with its path, including nested fields."""
-    for field in fields:
-        yield prefix + field.name, field
-        yield from _nested(map(field.type.field, range(field.type.num_fields)), f"{prefix}{field.name}.")
-
-
-def _column_references(read: syntax.Reads) -> Iterator[list[str]]:
-    """Yield the lowercase parts of each column name in a query."""
-    for node in syntax.nodes(read.trees):
-        if node.get("class") == "COLUMN_REF":
-            yield [part.lower() for part in node["column_names"]]
-        yield from ([column.lower()] for column in node.get("using_columns", ()))
-
-
 def unknown_columns(read: syntax.Reads, scans: Iterable[NativeScan]) -> list[list[str]]:
     """Return the lowercase parts of each name in a query that is neither a field of these scans nor an alias."""
+    from strandline.scan._arrays import nested_fields
+
     fields = [field for scan in scans for field in reading.schema(scan)]
     columns = {field.name.lower() for field in fields}
     columns.update(node["alias"].lower() for node in syntax.nodes(read.trees) if "class" in node)
-    known = columns | {field.name.lower() for _, field in _nested(fields)}
-    return [parts for parts in _column_references(read) if parts[-1] not in known or columns.isdisjoint(parts)]
+    known = columns | {field.name.lower() for _, field in nested_fields(fields)}
+    references = [[*map(str.lower, parts)] for parts in syntax.column_references(syntax.nodes(read.trees))]
+    return [parts for parts in references if parts[-1] not in known or columns.isdisjoint(parts)]

@@ -21,7 +21,7 @@ from strandline.errors import InvalidTopicError, JobError, TopicAuthorizationFai
 from strandline.scan import _latest as latest
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from strandline._base.clients import Connected, Readable
     from strandline._sql.syntax import Name
@@ -100,10 +100,9 @@ def topic_behind(client: Readable, name: Name, known: Collection[str]) -> str | 
 
     for job, rest in jobs_of(name, known):
         state = state_of(client, job)
-        state_format = str(state.get("format"))
-        if state_format.startswith("view-") and not rest:
+        if kind_of(state) == "view" and not rest:
             return job
-        if state_format.startswith("capture-"):
+        if kind_of(state) == "capture":
             return capture_tables.topic_behind(job, cast("capture_state.CaptureState", state), rest)
     return None
 
@@ -112,20 +111,15 @@ def why_missing(client: Readable, name: Name, known: Collection[str]) -> str | N
     """Return an error message if a name refers to a capture that has no tables, as is the case after `reset`."""
     for job, rest in jobs_of(name, known):
         state = state_of(client, job)
-        if rest and str(state.get("format")).startswith("capture-") and not state.get("tables"):
+        if rest and kind_of(state) == "capture" and not state.get("tables"):
             return f"table {'.'.join(name)} does not exist: capture {job!r} has no tables until it runs (again)"
     return None
 
 
 def is_view(client: Readable, topic: str, known: Collection[str]) -> bool:
     """Return whether a topic is known to store the result of a view."""
-    if state_topic_of(topic) not in known:
-        return False
-    try:
-        return str(state_of(client, topic).get("format")).startswith("view-")
-    except TopicAuthorizationFailedError, UnknownTopicOrPartitionError:
-        # A client that reads a job's output may not have access to its checkpoint: see `reject_hidden_view`.
-        return False
+    # A client that reads a job's output may not have access to its checkpoint: see `reject_hidden_view`.
+    return state_topic_of(topic) in known and kind_of(readable_state(client, topic)) == "view"
 
 
 def reject_hidden_view(client: Readable, scan: NativeScan, known: Collection[str]) -> None:
@@ -154,16 +148,21 @@ def reject_hidden_view(client: Readable, scan: NativeScan, known: Collection[str
 
 
 def _is_state_forbidden(client: Connected, job: str, known: Collection[str]) -> bool:
+    if state_topic_of(job) in known:
+        return _is_denied(lambda: state_of(client, job))
+    return is_hidden(client, state_topic_of(job))
+
+
+def is_hidden(client: Connected, topic: str) -> bool:
+    """Return whether an unlisted topic is forbidden rather than missing. A broker lists only the permitted topics."""
+    return _is_denied(lambda: client.admin().describe_topics([topic]))
+
+
+def _is_denied(request: Callable[[], object]) -> bool:
     try:
-        if state_topic_of(job) in known:
-            state_of(client, job)
-        else:
-            # A broker lists only the permitted topics.
-            client.admin().describe_topics([state_topic_of(job)])
-    except TopicAuthorizationFailedError:
-        return True
-    except UnknownTopicOrPartitionError, InvalidTopicError:
-        pass
+        request()
+    except (TopicAuthorizationFailedError, UnknownTopicOrPartitionError, InvalidTopicError) as error:
+        return isinstance(error, TopicAuthorizationFailedError)
     return False
 
 
@@ -176,15 +175,26 @@ def state_of(client: Readable, job: str) -> dict[str, Any]:
     return state if isinstance(state, dict) else {}
 
 
+def readable_state(client: Readable, job: str) -> dict[str, Any]:
+    """Like `state_of`, but also return an empty dict if the job's state topic is missing or forbidden."""
+    with suppress(TopicAuthorizationFailedError, UnknownTopicOrPartitionError):
+        return state_of(client, job)
+    return {}
+
+
+def kind_of(state: Mapping[str, object]) -> str:
+    """Return the kind of job that wrote a checkpoint, such as "view" for the format "view-1"."""
+    return str(state.get("format")).rpartition("-")[0]
+
+
 def _table_of(job: str, state: dict[str, Any], rest: Name) -> JobTable | None:
     """Return the job's table of that name, if any. Raise `NotReady` if a later checkpoint may contain it."""
     # These modules import pyarrow, which is optional.
-    state_format = str(state.get("format"))
-    if state_format.startswith("view-"):
+    if kind_of(state) == "view":
         from strandline._sql import view_tables
 
         return view_tables.table_of(job, cast("view_tables.ViewState", state), rest)
-    if state_format.startswith("capture-"):
+    if kind_of(state) == "capture":
         from strandline._sql import capture_state, capture_tables
 
         return capture_tables.table_of(job, cast("capture_state.CaptureState", state), rest)

@@ -52,7 +52,7 @@ def _missing_from_capture(client: Connected, name: Name) -> Obstacle | None:
     capture = name[0]
     source = ".".join(name)
     state = cast("CaptureState", job_tables.state_of(client, capture))
-    if not str(state.get("format")).startswith("capture-"):
+    if job_tables.kind_of(state) != "capture":
         return None
 
     tables = sorted(state.get("tables", {}))

@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from strandline._base.optional import needs
 from strandline._jobs.identity import state_topic_of
 from strandline._sql import syntax
-from strandline._sql.job_tables import is_view, why_missing
+from strandline._sql.job_tables import is_hidden, is_view, why_missing
 from strandline._sql.tables import quoted
 from strandline._strandline import DataDir, DataDirTopic, Topic
-from strandline.errors import InvalidTopicError, TopicAuthorizationFailedError, UnknownTopicOrPartitionError
+from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
@@ -41,11 +41,6 @@ class Tables(NamedTuple):
     job_tables: dict[Name, Found]
 
 
-class _TopicMatch(NamedTuple):
-    topic_name: str
-    is_latest: bool
-
-
 def resolve(
     duckdb: Any,
     connection: Any,
@@ -68,8 +63,8 @@ def resolve(
             topics[key] = TopicTable(table, is_latest=False)
         elif key in tables:
             continue
-        elif match := _topic(name, known_topics):
-            topic, is_latest = match
+        elif topic := _topic(name, known_topics):
+            is_latest = _prefix(name) == "latest"
             if not is_latest and is_view(client, topic, known_topics):
                 # The topic also contains the outdated versions of the view's rows.
                 unresolved.append(name)
@@ -98,15 +93,21 @@ def lowered(name: Name) -> Name:
     return tuple(part.lower() for part in name)
 
 
-def _topic(name: Name, known: Collection[str]) -> _TopicMatch | None:
-    """Return the topic that a name refers to, and whether it selects only the latest record for each key."""
-    if len(name) > 2:
-        return None
+def _prefix(name: Name) -> str | None:
+    """Return the lowercase first part of a name that has several."""
+    return name[0].lower() if len(name) > 1 else None
 
-    is_latest = len(name) > 1 and name[0].lower() == "latest"
-    wanted = ".".join(name[1:] if is_latest else name)
+
+def _topic_name(name: Name) -> str:
+    """Return the topic that a name would refer to."""
+    return ".".join(name[1:] if _prefix(name) == "latest" else name)
+
+
+def _topic(name: Name, known: Collection[str]) -> str | None:
+    """Return the existing topic that a name refers to, in any letter case."""
+    wanted = _topic_name(name)
     matches = [wanted] if wanted in known else [topic for topic in known if topic.lower() == wanted.lower()]
-    return _TopicMatch(matches[0], is_latest) if len(matches) == 1 else None
+    return matches[0] if len(matches) == 1 and len(name) <= 2 else None
 
 
 def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, known_topics: Collection[str]) -> None:
@@ -122,7 +123,7 @@ def _check_exists(duckdb: Any, connection: Any, client: Readable, name: Name, kn
             message = f"table {'.'.join(name)} does not exist: view not found (check the name, or run the view first)"
             raise UnknownTopicOrPartitionError(message) from None
 
-        missing_topic = ".".join(name[1:] if len(name) > 1 and name[0].lower() == "latest" else name)
+        missing_topic = _topic_name(name)
         user_topics = [topic for topic in known_topics if not topic.startswith("__")]
         similar = _similar_topics(missing_topic, user_topics)
         advice = _topic_advice(similar, user_topics)
@@ -151,26 +152,17 @@ def _topic_advice(similar: list[str], topics: list[str]) -> str:
 
 
 def _check_permission(client: Readable, name: Name, known_topics: Collection[str], advice: str = "") -> None:
-    """Raise if the cluster hides a topic that this name may refer to. A broker lists only the permitted topics."""
+    """Raise if the cluster hides a topic that this name may refer to."""
     if isinstance(client, DataDir):
         return
 
-    prefix = name[0].lower() if len(name) > 1 else None
-    if prefix == "views":
-        candidates = [state_topic_of(name[1])]
-    elif prefix == "latest":
-        candidates = [".".join(name[1:])]
-    else:
-        candidates = [".".join(name), state_topic_of(name[0])] if prefix else [name[0]]
+    prefix = _prefix(name)
+    candidates = [state_topic_of(name[1]) if prefix == "views" else _topic_name(name)]
+    if prefix not in (None, "views", "latest"):
+        candidates.append(state_topic_of(name[0]))
 
     for topic in candidates:
-        if topic in known_topics:
-            continue
-        try:
-            client.admin().describe_topics([topic])
-        except UnknownTopicOrPartitionError, InvalidTopicError:
-            continue
-        except TopicAuthorizationFailedError:
+        if topic not in known_topics and is_hidden(client, topic):
             raise TopicAuthorizationFailedError(
                 f'cannot read table {".".join(name)}: this client is not authorized to access topic "{topic}". '
                 f"Ask for the READ permission on it, or check the name{advice}"
@@ -239,8 +231,7 @@ def possible_topics(query: str, given: Mapping[str, Any]) -> set[str]:
     """
     topics = set()
     for parts in table_names(query):
-        has_prefix = len(parts) > 1 and parts[0].lower() in ("latest", "views")
-        topics.add(".".join(parts[1:] if has_prefix else parts))
+        topics.add(".".join(parts[1:] if _prefix(parts) in ("latest", "views") else parts))
 
     for name, table in given.items():
         topics.discard(name)

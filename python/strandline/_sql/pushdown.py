@@ -12,6 +12,7 @@ Nothing else narrows the scan. DuckDB still applies the whole query to the resul
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._base.optional import needs
@@ -73,10 +74,7 @@ class Pushdown:
             if select.get("sample"):
                 return scan
             if select.get("where_clause"):
-                narrowed = bounds.narrow(scan, self._comparisons(select, table, scan))
-                for keys in self._key_lists(select, table, scan):
-                    narrowed = narrowed.mostly_with_keys(keys)
-                return narrowed
+                return self._filtered(select, table, scan)
             rows = self._needed_rows(select) if select["from_table"] is table else None
             return scan if rows is None else scan.limit(rows)
         return scan
@@ -87,48 +85,57 @@ class Pushdown:
         for node in syntax.nodes(self._trees):
             if node.get("function_name") in ("query", "query_table"):
                 return None
-            if node.get("type") == "BASE_TABLE" and tuple(map(str.lower, syntax.table_name(node))) == name:
+            if syntax.table_key(node) == name:
                 references.append(node)
         return references[0] if len(references) == 1 else None
 
-    def _comparisons(self, select: Node, table: Node, scan: NativeScan) -> Iterator[bounds.Comparison]:
-        """Yield the bounds that a SELECT's WHERE clause places on the table's columns."""
-        lowercase_names = {column.lower() for column, _ in scan.columns}
-        for column, content, operator, operands in _table_conditions(select, table, scan):
-            if content not in ("partition", "offset", "timestamp"):
-                continue
+    def _filtered(self, select: Node, table: Node, scan: NativeScan) -> NativeScan:
+        """Apply the comparisons that a SELECT's WHERE clause requires of the table's record columns."""
+        # A column must be qualified with the table's name, unless this is the only table in the FROM clause.
+        prefixes = [[(table["alias"] or table["table_name"]).lower()]]
+        if select["from_table"] is table:
+            prefixes.append([])
+        columns = {column.lower(): (column, content) for column, content in scan.columns}
 
+        comparisons: list[bounds.Comparison] = []
+        key_lists = []
+        for reference, operator, operands in _conditions(select["where_clause"]):
+            *prefix, last = map(str.lower, reference["column_names"])
             # The query runs later, when the current time is greater. That can only raise a lower bound, so lower bounds
             # are safe.
-            allows_clock = operator in (">", ">=") and lowercase_names.isdisjoint(_CLOCKS)
-            if not all(_is_constant(operand) or (allows_clock and _follows_clock(operand)) for operand in operands):
+            allows_clock = operator in (">", ">=") and columns.keys().isdisjoint(_CLOCKS)
+            are_known = all(_is_constant(operand) or (allows_clock and _follows_clock(operand)) for operand in operands)
+            if prefix not in prefixes or last not in columns or not are_known:
                 continue
 
-            is_time = content == "timestamp"
-            values = [self._evaluate_integer(operand, is_time) for operand in operands]
-            constants = [value for value in values if value is not None]
-            if len(constants) < len(values):
-                continue
+            column, content = columns[last]
+            if content in ("partition", "offset", "timestamp"):
+                comparisons += self._bounds(column, operator, operands, is_time=content == "timestamp")
+            elif content == "key" and operator == "==":
+                keys = self._evaluate_keys(operands, reading.schema(scan).field(column).type)
+                if keys is not None:
+                    key_lists.append(keys)
 
-            if len(constants) == 1 and not is_time:
-                yield column, operator, constants[0]
-                continue
-            # A time may have a fraction of a millisecond.
-            if operator in (">", ">=", "=="):
-                yield column, ">=", min(constants)
-            if operator in ("<", "<=", "=="):
-                yield column, "<=", max(constants) + (1 if is_time else 0)
+        # Narrow the offsets first, so that a search for the keys reads only those.
+        scan = bounds.narrow(scan, comparisons)
+        for keys in key_lists:
+            scan = scan.mostly_with_keys(keys)
+        return scan
 
-    def _key_lists(self, select: Node, table: Node, scan: NativeScan) -> Iterator[list[_Key]]:
-        """Yield the keys that each condition of a SELECT's WHERE clause allows."""
-        for column, content, operator, operands in _table_conditions(select, table, scan):
-            if content != "key" or operator != "==" or not all(map(_is_constant, operands)):
-                continue
+    def _bounds(self, column: str, operator: str, operands: list[Node], is_time: bool) -> Iterator[bounds.Comparison]:
+        """Yield the bounds of a column that must match any of the operands."""
+        constants = self._evaluate_integers(operands, is_time)
+        if constants is None:
+            return
 
-            key_type = reading.schema(scan).field(column).type
-            keys = self._evaluate_keys(operands, key_type)
-            if keys is not None:
-                yield keys
+        if len(constants) == 1 and not is_time:
+            yield column, operator, constants[0]
+            return
+        # A time may have a fraction of a millisecond.
+        if operator in (">", ">=", "=="):
+            yield column, ">=", min(constants)
+        if operator in ("<", "<=", "=="):
+            yield column, "<=", max(constants) + (1 if is_time else 0)
 
     def _evaluate_keys(self, expressions: list[Node], key_type: pa.DataType) -> list[_Key] | None:
         """Evaluate constants as keys. Return `None` if DuckDB would convert the keys instead, as in `key = 7`."""
@@ -136,14 +143,9 @@ class Pushdown:
         is_text = types.is_string(key_type) or types.is_large_string(key_type) or types.is_string_view(key_type)
         is_binary = types.is_binary(key_type) or types.is_large_binary(key_type) or types.is_binary_view(key_type)
 
-        try:
-            # A cast could attach a collation to a string.
-            if is_text and any(node.get("class") == "CAST" for node in syntax.nodes(expressions)):
-                return None
-            text = syntax.select_sql(self._connection, select_list=expressions)
-            row = self._connection.execute(text, syntax.params_of(expressions, self._params)).fetchall()[0]
-        except self._duckdb.Error:
-            # Leave it to the query itself to report an invalid constant.
+        # A cast could attach a collation to a string.
+        has_cast = is_text and any(node.get("class") == "CAST" for node in syntax.nodes(expressions))
+        if has_cast or (row := self._evaluate(expressions)) is None:
             return None
 
         keys: list[_Key] = []
@@ -183,8 +185,8 @@ class Pushdown:
     def _evaluate_row_count(self, expression: Node | None) -> int | None:
         if expression is None or not _is_constant(expression):
             return None
-        number = self._evaluate_integer(expression, is_time=False)
-        return number if number is not None and 0 <= number < 2**62 else None
+        numbers = self._evaluate_integers([expression], is_time=False)
+        return numbers[0] if numbers and 0 <= numbers[0] < 2**62 else None
 
     def _is_row_by_row(self, expressions: list[Node]) -> bool:
         """Return whether the expressions are free of aggregates, windows and anything else that changes the rows."""
@@ -200,18 +202,20 @@ class Pushdown:
             _SCALARS.update([name for (name,) in self._connection.execute(query).fetchall()])
         return functions <= _SCALARS
 
-    def _evaluate_integer(self, expression: Node, is_time: bool) -> int | None:
-        """Evaluate a constant expression as an integer (whole milliseconds for a time), or return `None`."""
-        execute = self._connection.execute
-        params = syntax.params_of(expression, self._params)
-        converted = "epoch_us(constant::TIMESTAMPTZ)" if is_time else "constant::VARCHAR"
-        try:
-            text = syntax.select_sql(self._connection, select_list=[expression])
-            value = execute(f"SELECT {converted} FROM ({text}) constants(constant)", params).fetchall()[0][0]
-            return value // 1000 if is_time else int(value)
-        except self._duckdb.Error, TypeError, ValueError:
-            # Leave it to the query itself to report an invalid constant.
-            return None
+    def _evaluate_integers(self, expressions: list[Node], is_time: bool) -> list[int] | None:
+        """Evaluate constants as integers (whole milliseconds for a time), or return `None`."""
+        row = self._evaluate(expressions, "epoch_us(COLUMNS(*)::TIMESTAMPTZ)" if is_time else "COLUMNS(*)::VARCHAR")
+        with suppress(TypeError, ValueError):
+            return None if row is None else [value // 1000 if is_time else int(value) for value in row]
+        return None
+
+    def _evaluate(self, expressions: list[Node], conversion: str = "*") -> list[Any] | None:
+        """Return the converted values of constants, or `None` if one is invalid, which the query itself reports."""
+        params = syntax.params_of(expressions, self._params)
+        with suppress(self._duckdb.Error):
+            text = syntax.select_sql(self._connection, select_list=expressions)
+            return [*self._connection.execute(f"SELECT {conversion} FROM ({text})", params).fetchall()[0]]
+        return None
 
 
 def _keeps_rows(source: Node, table: Node) -> bool:
@@ -231,29 +235,6 @@ class _Comparison(NamedTuple):
     column: Node
     operator: str
     operands: list[Node]
-
-
-class _TableCondition(NamedTuple):
-    """A comparison on a column of a scan."""
-
-    column: str
-    content: str
-    operator: str
-    operands: list[Node]
-
-
-def _table_conditions(select: Node, table: Node, scan: NativeScan) -> Iterator[_TableCondition]:
-    """Yield the comparisons that a SELECT's WHERE clause requires of the table's columns."""
-    # A column must be qualified with the table's name, unless this is the only table in the FROM clause.
-    prefixes = [[(table["alias"] or table["table_name"]).lower()]]
-    if select["from_table"] is table:
-        prefixes.append([])
-    columns = {column.lower(): (column, content) for column, content in scan.columns}
-
-    for reference, operator, operands in _conditions(select["where_clause"]):
-        *prefix, last = map(str.lower, reference["column_names"])
-        if prefix in prefixes and last in columns:
-            yield _TableCondition(*columns[last], operator, operands)
 
 
 def _conditions(node: Node) -> Iterator[_Comparison]:

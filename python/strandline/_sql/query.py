@@ -13,7 +13,7 @@ from strandline._base.arguments import convert
 from strandline._base.optional import needs
 from strandline._jobs import registry
 from strandline._jobs.identity import state_topic_of
-from strandline._sql import hints, job_tables, names, nanoseconds, query_columns, stale, syntax
+from strandline._sql import hints, job_tables, names, nanoseconds, natural_joins, query_columns, stale, starred, syntax
 from strandline._sql.pushdown import Pushdown
 from strandline._strandline import DataDir
 from strandline.scan import Scan, _latest as latest, _reading as reading
@@ -68,8 +68,8 @@ def sql(
     known_topics = client.topics(internal=True)
     resolved = names.resolve(duckdb, connection, client, read, keyword_tables, known_topics, job_tables.find_when_ready)
     if resolved.job_tables and end is not None:
-        name = ".".join(next(iter(resolved.job_tables)))
-        raise ValueError(f"end is {end!r}, but table {name} has only its current rows: omit end=, or read latest.TOPIC")
+        problem = f"table {'.'.join(next(iter(resolved.job_tables)))} has only its current rows"
+        raise ValueError(f"end is {end!r}, but {problem}: omit end=, or read latest.TOPIC")
 
     stale.warn(client, resolved.job_tables, known_topics)
     with Display():
@@ -81,35 +81,31 @@ def sql(
 
         referenced_columns = syntax.column_names(duckdb, query, read)
         references = {name: syntax.references_to(duckdb, query, read, name) for name in tables}
-        for key, table in tables.items():
-            if isinstance(table, Scan):
-                is_topic = key in topics
-                headers = (
-                    referenced_columns
-                    if is_topic
-                    else query_columns.headers_of_given_scan(key, resolved, read, referenced_columns)
-                )
-                scan = (
-                    table._native if is_topic or options.get("parse_dates") is False else table._native.parsing_dates()
-                )
-                tables[key] = Scan(query_columns.spelled(query_columns.with_headers(scan, headers), references[key]))
-        for key, job_table in resolved.job_tables.items():
-            tables[key] = job_tables.relation(connection, client, job_table, read.columns)
-
         scans = {name: table._native for name, table in tables.items() if isinstance(table, Scan)}
+        default_names = [name for name, scan in scans.items() if query_columns.has_default_columns(scan)]
+        for name, scan in scans.items():
+            headers = referenced_columns
+            if name not in topics:
+                headers = query_columns.headers_of_given_scan(name, resolved, read, referenced_columns)
+            parses_dates = name not in topics and options.get("parse_dates") is not False
+            dated = scan.parsing_dates() if parses_dates else scan
+            scans[name] = query_columns.spelled(query_columns.with_headers(dated, headers), references[name])
+        for name, job_table in resolved.job_tables.items():
+            tables[name] = job_tables.relation(connection, client, job_table, read.columns)
 
         def bind(scans: dict[Name, NativeScan], columns: frozenset[str] | None, *, is_narrowed: bool = False) -> Any:
-            rows = {
+            inputs = {
                 name: _for_duckdb(scan, columns, referenced_columns, references[name], is_narrowed)
                 for name, scan in scans.items()
             }
-            try:
-                return _relation(connection, query, params, tables | rows)
-            except duckdb.BinderException as error:
-                if not nanoseconds.are_unsupported(error):
-                    raise
-            rows = {name: nanoseconds.as_microseconds(connection, table) for name, table in rows.items()}
-            return _relation(connection, query, params, tables | rows)
+            sources = tables | {name: Scan(scan) for name, (scan, _) in inputs.items()}
+            default_scans = {name: inputs[name][0] for name in default_names}
+            text = natural_joins.rewritten(connection, read, sources, default_scans) or query
+
+            rows = {name: table for name, (_, table) in inputs.items()}
+            relation = _Statement(duckdb, connection, text, params, tables).bind(rows, referenced_columns)
+            starred.note(relation, read, sources)
+            return relation
 
         pushdown = Pushdown(duckdb, connection, read, params, limit)
         narrowed = {name: pushdown.applied(name, scan) for name, scan in scans.items()}
@@ -142,11 +138,43 @@ def sql(
             raise
 
 
-def _relation(connection: Any, query: str, params: Any, tables: dict[Name, Any]) -> Any:
-    for name, table in tables.items():
-        connection.register(names.own_name(name), table)
-        names.publish(connection, name, tables)
-    return connection.sql(query) if params is None else connection.sql(query, params=params)
+class _Statement(NamedTuple):
+    """A query, and the tables that it reads."""
+
+    duckdb: Any
+    connection: Any
+    query: str
+    params: Any
+    tables: dict[Name, Any]
+
+    def bind(self, rows: dict[Name, Any], referenced: Collection[str]) -> Any:
+        """Return the relation on the `rows` of the scans. A field that has only been null may change its type."""
+        from strandline._sql import null_fields
+
+        try:
+            return self._bind_times(rows)
+        except self.duckdb.BinderException as error:
+            # Of several statements, the earlier ones have already run.
+            if "VARCHAR" in str(error) and len(self.connection.extract_statements(self.query)) == 1:
+                for retyped_rows in null_fields.alternatives(rows, referenced):
+                    with suppress(self.duckdb.BinderException):
+                        return self._bind_times(retyped_rows)
+            raise
+
+    def _bind_times(self, rows: dict[Name, Any]) -> Any:
+        try:
+            return self._relation(rows)
+        except self.duckdb.BinderException as error:
+            if not nanoseconds.are_unsupported(error):
+                raise
+        return self._relation({name: nanoseconds.as_microseconds(self.connection, rows[name]) for name in rows})
+
+    def _relation(self, rows: dict[Name, Any]) -> Any:
+        for name, table in (self.tables | rows).items():
+            self.connection.register(names.own_name(name), table)
+            names.publish(self.connection, name, self.tables)
+        sql = self.connection.sql
+        return sql(self.query) if self.params is None else sql(self.query, params=self.params)
 
 
 def check_params(params: object) -> None:
@@ -162,12 +190,7 @@ class _NameChanged(Exception):
     """A field outside the sample took over a record column's name, so filters on that name cannot be pushed down."""
 
 
-class _ParsedQuery(NamedTuple):
-    connection: Any
-    reads: syntax.Reads
-
-
-def _connect_and_parse(duckdb: Any, query: str) -> _ParsedQuery:
+def _connect_and_parse(duckdb: Any, query: str) -> tuple[Any, syntax.Reads]:
     """Return a connection on which the query can register its tables, and what the query reads."""
     if os.getpid() not in _SHARED:
         _SHARED[os.getpid()] = _database(duckdb)
@@ -179,7 +202,7 @@ def _connect_and_parse(duckdb: Any, query: str) -> _ParsedQuery:
         # query's schemas and tables.
         connection = _database(duckdb)
     connection.execute("SET TimeZone = 'UTC'")
-    return _ParsedQuery(connection, read)
+    return connection, read
 
 
 class QueryKeywords(NamedTuple):
@@ -250,11 +273,9 @@ def _database(duckdb: Any) -> Any:
     return duckdb.connect(config={"python_enable_replacements": False})
 
 
-def _scans(
-    topics: dict[Name, names.TopicTable], start: Any, end: Any, options: dict[str, Any] | None = None
-) -> dict[Name, Scan]:
+def _scans(topics: dict[Name, names.TopicTable], start: Any, end: Any, options: dict[str, Any]) -> dict[Name, Scan]:
     """Return a scan for each name, with these `ReadOptions`. All end offsets are fixed before any record is read."""
-    options = {"key_format": "auto", "value_format": "auto", "parse_dates": True, **(options or {})}
+    options = {"key_format": "auto", "value_format": "auto", "parse_dates": True, **options}
     partitions = options.pop("partitions", None)
     full_scans = {name: topic.scan(partitions=partitions)._native for name, (topic, *_) in topics.items()}
 
@@ -291,8 +312,8 @@ def _for_duckdb(
     referenced: Collection[str],
     references: syntax.TableReferences,
     is_narrowed: bool,
-) -> Any:
-    """Return these columns of a scan as an in-memory table if they are small, or else as a streaming dataset."""
+) -> tuple[NativeScan, Any]:
+    """Return a scan of these columns, and its rows: an in-memory table if they are small, or else a dataset."""
     from strandline.scan._dataset import DuckDataset
 
     needed = scan.select([]) if columns == frozenset() else reading.for_names(scan, columns)
@@ -306,4 +327,4 @@ def _for_duckdb(
         scan, table = reading.held_for_queries(respelled)
 
     query_columns.reject_other_case(scan, referenced)
-    return DuckDataset(scan) if table is None else table
+    return scan, DuckDataset(scan) if table is None else table

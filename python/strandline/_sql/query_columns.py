@@ -42,8 +42,8 @@ def headers_of_given_scan(
     if not headers:
         return []
 
-    own_columns = _lowercase_columns(resolved.keyword_tables[table])
-    given_columns = set().union(*map(_lowercase_columns, resolved.keyword_tables.values()))
+    own_columns = lowercase_columns(resolved.keyword_tables[table])
+    given_columns = set().union(*map(lowercase_columns, resolved.keyword_tables.values()))
     qualified = _qualified_columns(table, read)
 
     added = []
@@ -54,7 +54,7 @@ def headers_of_given_scan(
     return added
 
 
-def _lowercase_columns(table: object) -> set[str]:
+def lowercase_columns(table: object) -> set[str]:
     """Return the column names of a scan, a DataFrame, an Arrow table or a DuckDB relation."""
     # The `columns` of an Arrow table are arrays, and those of a polars LazyFrame warn.
     if hasattr(table, "collect_schema"):
@@ -66,17 +66,12 @@ def _lowercase_columns(table: object) -> set[str]:
 
 def _qualified_columns(table: syntax.Name, read: syntax.Reads) -> set[str]:
     """Return the column names that the query qualifies with this table's name or alias, or joins on with USING."""
-    aliases = set()
-    for node in syntax.nodes(read.trees):
-        if node.get("type") == "BASE_TABLE" and tuple(map(str.lower, syntax.table_name(node))) == table:
-            aliases.add((node["alias"] or node["table_name"]).lower())
-
-    columns = set()
-    for node in syntax.nodes(read.trees):
-        columns.update(node.get("using_columns", ()))
-        match node:
-            case {"class": "COLUMN_REF", "column_names": [*_, qualifier, column]} if qualifier.lower() in aliases:
-                columns.add(column)
+    nodes = [*syntax.nodes(read.trees)]
+    aliases = {(node["alias"] or node["table_name"]).lower() for node in nodes if syntax.table_key(node) == table}
+    columns = {column for node in nodes for column in node.get("using_columns", ())}
+    for *qualifiers, column in syntax.column_references(nodes):
+        if qualifiers and qualifiers[-1].lower() in aliases:
+            columns.add(column)
     return columns
 
 
@@ -120,12 +115,24 @@ def record_first_names(references: syntax.TableReferences) -> list[str]:
     return names
 
 
+def record_columns(scan: NativeScan) -> list[str]:
+    """Return the names of a scan's record columns, except those that it renames."""
+    return [name for name, content in scan.columns if name.removeprefix("record:") == content in RECORD_COLUMNS]
+
+
+def has_default_columns(scan: NativeScan) -> bool:
+    """Return whether a scan has its record columns by default. Nobody joins topics on both partition and offset."""
+    return {"partition", "offset"} <= {content for _, content in scan.columns}
+
+
 def spelled(scan: NativeScan, references: syntax.TableReferences, record_first: Collection[str] = ()) -> NativeScan:
-    """Apply `spellings` to a scan."""
-    contents = dict(scan.columns)
-    record_columns = [name for name in contents if name.removeprefix("record:") == contents[name] in RECORD_COLUMNS]
-    names = spellings(contents, record_columns, references.columns, record_first)
-    return scan.renamed([*names.items()], ignores_case=True)
+    """Apply `spellings` to a scan. For a NATURAL JOIN, also remove the record columns that the query does not name."""
+    records = record_columns(scan)
+    names = spellings(dict(scan.columns), records, references.columns, record_first)
+    renamed = scan.renamed([*names.items()], ignores_case=True)
+    if not references.has_natural_join or not has_default_columns(scan):
+        return renamed
+    return renamed.without([name for name in names if names[name] in records and name not in references.columns])
 
 
 def reject_other_case(scan: NativeScan, referenced: Collection[str]) -> None:

@@ -72,10 +72,15 @@ def column_names(duckdb: Any, query: str, read: Reads) -> list[str]:
     if not read.is_exact:
         return [*dict.fromkeys(token.text for token in tokens(duckdb, query) if token.is_word)]
 
-    names: list[str] = []
-    for node in nodes(read.trees):
-        names += node.get("column_names", ()) if node.get("class") == "COLUMN_REF" else node.get("using_columns", ())
-    return [*dict.fromkeys(names)]
+    return [*dict.fromkeys(part for parts in column_references(nodes(read.trees)) for part in parts)]
+
+
+def column_references(tree_nodes: Iterable[Node]) -> Iterator[list[str]]:
+    """Yield the parts of each column name in these nodes, including those in USING."""
+    for node in tree_nodes:
+        if node.get("class") == "COLUMN_REF":
+            yield node["column_names"]
+        yield from ([column] for column in node.get("using_columns", ()))
 
 
 class TableReferences(NamedTuple):
@@ -84,6 +89,7 @@ class TableReferences(NamedTuple):
     columns: frozenset[str]
     # The names that the query gives to its own expressions.
     aliases: frozenset[str]
+    has_natural_join: bool = False
 
 
 def references_to(duckdb: Any, query: str, read: Reads, table: Name) -> TableReferences:
@@ -94,21 +100,36 @@ def references_to(duckdb: Any, query: str, read: Reads, table: Name) -> TableRef
     other_tables = {tuple(map(str.lower, name)) for name in read.tables} - {table}
     qualifiers = {*table, "value"}
     aliases = set()
-    for node in nodes(read.trees):
-        if "class" in node:
-            aliases.add(node["alias"].lower())
-        elif _is_table(node):
-            name = tuple(map(str.lower, table_name(node))) if node["type"] == "BASE_TABLE" else ()
-            if name not in other_tables:
-                qualifiers.update([node["alias"].lower(), *name])
-
     names: set[str] = set()
     for node in nodes(read.trees):
-        names.update(column.lower() for column in (*node.get("using_columns", ()), *_modified_by_star(node)))
-        if node.get("class") == "COLUMN_REF":
-            parts = [part.lower() for part in node["column_names"]]
-            names.add(next((part for part in parts if part not in qualifiers), parts[-1]))
-    return TableReferences(frozenset(names), frozenset(aliases))
+        names.update(map(str.lower, _modified_by_star(node)))
+        if "class" in node:
+            aliases.add(node["alias"].lower())
+        elif _is_table(node) and table_key(node) not in other_tables:
+            qualifiers.update([node["alias"].lower(), *table_key(node)])
+
+    for parts in column_references(nodes(read.trees)):
+        names.add(next((part for part in map(str.lower, parts) if part not in qualifiers), parts[-1].lower()))
+    has_natural_join = any(node.get("ref_type") == "NATURAL" for node in nodes(read.trees))
+    return TableReferences(frozenset(names), frozenset(aliases), has_natural_join)
+
+
+def defined_names(trees: tuple[Node, ...]) -> set[str] | None:
+    """Return the lowercase column names that a query selects or defines, or `None` if it may define any name."""
+    table_names = {"", *_table_names(nodes(trees))}
+    names: set[str] = set()
+    for node in nodes(trees):
+        if node.get("class") == "STAR":
+            expands_table = node["relation_name"].lower() in table_names and not node["columns"]
+            if not expands_table:
+                return None
+        elif _renames_columns(node) or node.get("function_name") in ("unnest", "unlist"):
+            return None
+
+        names.update(item["alias"] or item.get("column_names", [""])[-1] for item in node.get("select_list", ()))
+        names.update(entry["value"] for entry in node.get("rename_list", ()))
+        names.update(_modified_by_star(node), node.get("using_columns", ()), node.get("aliases", ()))
+    return set(map(str.lower, names))
 
 
 def _modified_by_star(node: Node) -> Iterator[str]:
@@ -130,7 +151,7 @@ def _references_in_tokens(duckdb: Any, query: str) -> TableReferences:
             aliases.add(text)
         elif token.is_word and before != "::" and after != "'" and not after.isdigit():
             names.add(text)
-    return TableReferences(frozenset(names), frozenset(aliases))
+    return TableReferences(frozenset(names), frozenset(aliases), has_natural_join="natural" in names)
 
 
 def without_semicolons(duckdb: Any, statement: str) -> str:
@@ -210,6 +231,11 @@ def table_name(node: dict[str, Any]) -> Name:
     return (*filter(None, (node.get("catalog_name"), node.get("schema_name"))), node["table_name"])
 
 
+def table_key(node: Node) -> Name:
+    """Return the lowercase name of the table that a node refers to, or an empty name for any other node."""
+    return tuple(map(str.lower, table_name(node))) if node.get("type") == "BASE_TABLE" else ()
+
+
 def select_sql(connection: Any, **clauses: Any) -> str:
     """Return the SQL for a SELECT with these syntax tree fields."""
     tree = json.loads(connection.execute("SELECT json_serialize_sql('SELECT 1')").fetchall()[0][0])
@@ -255,22 +281,20 @@ def result_expressions(statement: Node, result_columns: list[str]) -> Iterator[t
 
 def columns(tree_nodes: Iterable[Node]) -> frozenset[str] | None:
     """Return the names used in column references, or `None` if the query can read a column without naming it."""
-    names: set[str] = set()
-    last_parts: set[str] = set()
-    table_names: set[str] = set()
-    for node in tree_nodes:
-        if _reads_unnamed_columns(node):
-            return None
+    tree_nodes = list(tree_nodes)
+    if any(map(_reads_unnamed_columns, tree_nodes)):
+        return None
 
-        parts = [part.lower() for part in node.get("column_names", ())]
-        names.update(parts)
-        names.update(column.lower() for column in node.get("using_columns", ()))
-        last_parts.update(parts[-1:])
-        if _is_table(node):
-            table_names.update([node["alias"].lower(), node.get("table_name", "").lower()])
-
+    references = list(column_references(tree_nodes))
     # A bare table name selects the whole row.
-    return frozenset(names) if last_parts.isdisjoint(table_names) else None
+    if not _table_names(tree_nodes).isdisjoint(parts[-1].lower() for parts in references):
+        return None
+    return frozenset(part.lower() for parts in references for part in parts)
+
+
+def _table_names(tree_nodes: Iterable[Node]) -> set[str]:
+    """Return the lowercase names and aliases of the tables in these nodes."""
+    return {node.get(key, "").lower() for node in filter(_is_table, tree_nodes) for key in ("alias", "table_name")}
 
 
 def _is_table(node: Node) -> bool:
@@ -278,11 +302,14 @@ def _is_table(node: Node) -> bool:
 
 
 def _reads_unnamed_columns(node: Node) -> bool:
-    if node.get("class") in ("STAR", "POSITIONAL_REFERENCE"):
-        return True
-    if node.get("ref_type") == "NATURAL" or node.get("column_name_alias"):
-        return True
     if node.get("class") == "FUNCTION":
         # The qualifier in a call such as `x.f()` may be a column.
         return node.get("schema", "").lower() not in ("", "main")
-    return _is_table(node) and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY")
+    is_positional = node.get("class") in ("STAR", "POSITIONAL_REFERENCE")
+    return is_positional or node.get("ref_type") == "NATURAL" or _renames_columns(node)
+
+
+def _renames_columns(node: Node) -> bool:
+    """Return whether a node is a source whose columns need not have the names of a table's columns."""
+    is_generated = _is_table(node) and node["type"] not in ("BASE_TABLE", "JOIN", "SUBQUERY", "EMPTY")
+    return is_generated or bool(node.get("column_name_alias"))

@@ -8,9 +8,9 @@ from strandline import errors
 from strandline._base.clock import monotonic
 from strandline._jobs import topics
 from strandline._jobs.identity import state_topic_of
-from strandline._jobs.log import last_record
 from strandline._jobs.topics import MARKER_TIMEOUT
 from strandline._sql.capture_state import FORMAT, columns_of, topic_of
+from strandline._sql.job_tables import kind_of, readable_state
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,11 +29,7 @@ class Upstream(NamedTuple):
 def is_captured(client: Connected, topic: str) -> bool:
     """Return whether a topic is prefixed with the name of a capture whose state the client can read."""
     capture, dot, _ = topic.partition(".")
-    try:
-        state = last_record(client.topic(state_topic_of(capture))) if dot else None
-    except errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError:
-        return False
-    return isinstance(state, dict) and state.get("format") in (FORMAT.written, *FORMAT.earlier)
+    return bool(dot) and kind_of(readable_state(client, capture)) == "capture"
 
 
 def upstream_of(client: Connected, topic: str, pause: Callable[[float], object]) -> Upstream | None:
@@ -50,13 +46,11 @@ def upstream_of(client: Connected, topic: str, pause: Callable[[float], object])
     try:
         # Commit markers reach the topics one at a time, so the state topic's marker may arrive last.
         has_markers = topics.await_markers(state_topic, topics.ends(state_topic), pause, monotonic() + MARKER_TIMEOUT)
-        if not has_markers:
-            return None
-        state = last_record(state_topic)
-    except errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError, TypeError, ValueError:
+    except errors.UnknownTopicOrPartitionError, errors.TopicAuthorizationFailedError:
         return None
 
-    if not isinstance(state, dict) or state.get("format") != FORMAT.written:
+    state = readable_state(client, capture) if has_markers else {}
+    if state.get("format") != FORMAT.written:
         return None
     for table_name, saved in state.get("tables", {}).items():
         columns = [column.name for column in columns_of(saved["shape"], "kept")]

@@ -71,13 +71,19 @@ def _replaced_array(
     return type(array).from_arrays(offsets, recurse(array.values), mask=mask)
 
 
-def alike_names(fields: Iterable[pa.Field], path: str = "") -> Iterator[tuple[str, str]]:
-    """Yield the paths of each pair of fields whose names differ only in case, which DuckDB treats as equal."""
-    seen: dict[str, str] = {}
+def nested_fields(fields: Iterable[pa.Field], parent: str = "") -> Iterator[tuple[str, pa.Field]]:
+    """Yield each field at any depth, after the path of its parent, which is empty or ends with a dot."""
     for field in fields:
-        if (first := seen.setdefault(field.name.lower(), field.name)) != field.name:
-            yield path + first, path + field.name
-        yield from alike_names(map(field.type.field, range(field.type.num_fields)), f"{path}{field.name}.")
+        yield parent, field
+        yield from nested_fields(map(field.type.field, range(field.type.num_fields)), f"{parent}{field.name}.")
+
+
+def alike_names(fields: Iterable[pa.Field]) -> Iterator[tuple[str, str]]:
+    """Yield the paths of each pair of fields whose names differ only in case, which DuckDB treats as equal."""
+    seen: dict[tuple[str, str], str] = {}
+    for parent, field in nested_fields(fields):
+        if (first := seen.setdefault((parent, field.name.lower()), field.name)) != field.name:
+            yield parent + first, parent + field.name
 
 
 def is_view(data_type: pa.DataType) -> bool:

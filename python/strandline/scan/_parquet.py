@@ -13,12 +13,16 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
+import pyarrow as pa
+from pyarrow import fs, parquet
+
 from strandline._base.arguments import convert
+from strandline._base.progress import reported
+from strandline.scan import _reading as reading
+from strandline.scan._arrays import for_parquet
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
-
-    import pyarrow
 
     from strandline._base.progress import Progress
     from strandline._strandline import NativeBatch, NativeScan
@@ -47,13 +51,6 @@ def write(scan: NativeScan, where: Any, progress: Progress, options: dict[str, A
 
 def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, Any], *, whole: bool) -> int | None:
     """Write a scan's batches. Return the row count, or `None` if the inferred schema must be widened."""
-    import pyarrow as pa
-    from pyarrow import parquet
-
-    from strandline._base.progress import reported
-    from strandline.scan import _reading as reading
-    from strandline.scan._arrays import for_parquet
-
     rows = 0
     batches = scan.batches(views=False, whole=whole)
     schema = for_parquet(pa.Table.from_batches([], reading.schema(scan))).schema
@@ -66,12 +63,8 @@ def _write(scan: NativeScan, file: Path, progress: Progress, options: dict[str, 
     return None if batches.outgrown else rows
 
 
-def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pyarrow.Table]:
+def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pa.Table]:
     """Combine batches into one table per row group."""
-    import pyarrow as pa
-
-    from strandline.scan._arrays import for_parquet
-
     tables = []
     rows = size = 0
     for batch in map(pa.record_batch, batches):
@@ -89,8 +82,6 @@ def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pyarrow.Table]:
 @contextmanager
 def _upload_on_exit(where: Any, filesystem: Any) -> Iterator[Path]:
     """Yield a temporary file, and copy it to a file object or another file system when the block exits."""
-    from pyarrow import fs
-
     with tempfile.TemporaryDirectory(prefix="strandline-") as directory:
         part = Path(directory) / "part.parquet"
         yield part

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
@@ -14,27 +15,26 @@ if TYPE_CHECKING:
     from strandline._strandline import NativeScan
 
 
+@dataclass(frozen=True, eq=False)
 class TrackedTable:
-    """An Arrow stream source that can be read repeatedly."""
+    """The rows that an untracked `reader` has read from `scan`, as a stream source that can be read repeatedly."""
 
-    def __init__(self, rows: pa.Table, scan: NativeScan, reader: NativeBatches) -> None:
-        """Wrap the rows that an untracked `reader` has read from `scan`."""
-        self._rows = rows
-        self._scan = scan
-        self._reader = reader
+    rows: pa.Table
+    scan: NativeScan
+    reader: NativeBatches
 
     def __arrow_c_schema__(self) -> object:
         """Return the schema in a capsule."""
-        return self._rows.schema.__arrow_c_schema__()
+        return self.rows.schema.__arrow_c_schema__()
 
     def __arrow_c_stream__(self, requested_schema: object | None = None) -> object:
         """Return the rows in a capsule."""
-        return NativeBatches.guarded(pa.RecordBatchReader.from_batches(self._rows.schema, self._batches()))
+        return NativeBatches.guarded(pa.RecordBatchReader.from_batches(self.rows.schema, self._batches()))
 
     def _batches(self) -> Iterator[pa.RecordBatch]:
-        self._scan.mark_begun()
-        yield from self._rows.to_batches()
-        self._scan.mark_received(self._reader)
+        self.scan.mark_begun()
+        yield from self.rows.to_batches()
+        self.scan.mark_received(self.reader)
 
 
 class TrackedCount:

@@ -74,6 +74,83 @@ def test_each_spelling_has_one_meaning(cluster: sl.Cluster, engine: Engine, quer
     assert engine(cluster, query) == expected
 
 
+@ENGINES
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("SELECT n, n AS x FROM events NATURAL JOIN plain", [1, 2]),
+        ("SELECT n, n AS x FROM (FROM events) NATURAL JOIN (FROM plain)", [1, 2]),
+        ("SELECT n, p.partition AS x FROM events NATURAL JOIN plain p", [0, 0]),
+    ],
+)
+def test_a_natural_join_compares_only_fields(cluster: sl.Cluster, engine: Engine, query: str, expected: Any) -> None:
+    assert engine(cluster, query) == expected
+
+
+def test_a_natural_join_without_a_syntax_tree_compares_only_fields(cluster: sl.Cluster) -> None:
+    query = "CREATE TABLE t AS FROM events NATURAL JOIN plain; SELECT count(*) FROM t"
+    assert cluster.sql(query).fetchall() == [(2,)]
+
+
+def test_a_natural_join_compares_the_record_columns_that_scans_select(cluster: sl.Cluster) -> None:
+    left = cluster.topic("events").scan(columns=["record:offset", "meta"])
+    right = cluster.topic("plain").scan(columns=["offset", "n"])
+    result = cluster.sql('SELECT "offset", n FROM l NATURAL JOIN r ORDER BY n', l=left, r=right)
+    assert result.fetchall() == [(0, 1), (1, 2)]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        'SELECT n, e."record:offset", p."record:offset" FROM events e {} WHERE n > ? ORDER BY n',
+        "WITH c AS (SELECT 1) SELECT n, p.timestamp IS NULL FROM c, (SELECT 1) x, events e {} WHERE n > ? ORDER BY n",
+        "SELECT e.key, p.key FROM events e {} WHERE n > ? UNION ALL SELECT NULL, NULL",
+    ],
+)
+def test_a_natural_join_does_not_compare_a_record_column_that_the_query_names(cluster: sl.Cluster, query: str) -> None:
+    expected = cluster.sql(query.format("JOIN plain p USING (n)"), params=[0]).fetchall()
+    assert len(expected) >= 2
+    assert cluster.sql(query.format("NATURAL JOIN plain p"), params=[0]).fetchall() == expected
+
+
+def test_a_natural_join_with_only_a_record_column_in_common_is_rejected(cluster: sl.Cluster) -> None:
+    with pytest.raises(ValueError, match=r'record column "partition".* USING'):
+        cluster.sql("SELECT partition FROM plain NATURAL JOIN hosts", hosts=pa.table({"partition": [0]}))
+
+
+@pytest.mark.parametrize(
+    ("query", "first_value"),
+    [
+        ("SELECT * FROM plain", {"n": 1}),
+        ('SELECT *, n + 1 AS m FROM plain WHERE "offset" < 5 ORDER BY timestamp, n', {"n": 1, "m": 2}),
+        ("WITH p AS (FROM plain) SELECT p.* FROM p", {"n": 1}),
+        ("FROM events", {"n": 1, "timestamp": 1000, "offset": 10, "meta": {"offset": 7}}),
+        ("FROM plain a JOIN plain b USING (n) ORDER BY n", {"n": 1}),
+        ('SELECT n, "offset" FROM plain', {"n": 1, "offset": 0}),
+        ('SELECT * REPLACE (5 AS "offset") FROM plain', {"n": 1, "offset": 5}),
+        ('SELECT * RENAME ("offset" AS position) FROM plain', {"n": 1, "position": 0}),
+        ("FROM (SELECT n, 'k' AS key FROM plain)", {"n": 1, "key": "k"}),
+        ("SELECT n, s.* FROM (SELECT n, {'key': 'k'} AS s FROM plain)", {"n": 1, "key": "k"}),
+        ("SELECT n, unnest({'key': 'k'}) FROM plain", {"n": 1, "key": "k"}),
+        ("SELECT n, v.* FROM plain, (VALUES ('k')) v(key)", {"n": 1, "key": "k"}),
+        ("SELECT e.* EXCLUDE (meta) FROM events e, plain LIMIT 1", {"n": 1, "timestamp": 1000, "offset": 10}),
+    ],
+)
+def test_sending_a_result_omits_the_record_columns_of_a_star(cluster: sl.Cluster, query: str, first_value: Any) -> None:
+    with cluster.producer() as producer:
+        producer.send_table("copy", cluster.sql(query))
+    assert messages(cluster, "copy")[0].json() == first_value
+
+
+def test_sending_a_result_copies_keys_timestamps_and_undecoded_values(cluster: sl.Cluster) -> None:
+    with cluster.producer() as producer:
+        producer.send("texts", "tea", key="k", timestamp=SENT_AT).result()
+        producer.send_table("copy", cluster.sql("FROM texts"), key="key", timestamp="timestamp")
+
+    [copied] = messages(cluster, "copy")
+    assert (copied.key, copied.value, copied.timestamp) == (b"k", b"tea", SENT_AT)
+
+
 def test_a_statement_without_a_syntax_tree_reads_the_field(cluster: sl.Cluster) -> None:
     assert cluster.sql("CREATE TABLE t AS SELECT timestamp FROM events; FROM t").fetchall() == [(1000,), (2000,)]
 
