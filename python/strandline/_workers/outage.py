@@ -14,7 +14,7 @@ was used up just as an outage began is refunded, once the failures of new messag
 from __future__ import annotations
 
 import math
-from enum import Enum, auto
+from enum import Enum
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from strandline._workers.failures import FailureKind
@@ -69,23 +69,23 @@ class FailedCall(NamedTuple):
 class NextAttempt(Enum):
     """When a failed task runs again, and whether that uses up one of its retries."""
 
-    NEVER = auto()
+    NEVER = "never"
     # The halves of the batch run immediately.
-    SPLIT = auto()
+    SPLIT = "split"
     # Uses up a retry, and waits for the backoff.
-    COUNTED = auto()
+    COUNTED = "counted"
     # Uses up no retry, and waits for the outage backoff.
-    FREE = auto()
+    FREE = "free"
     # Like `FREE`, but the next success ends the wait.
-    AFTER_SUCCESS = auto()
+    AFTER_SUCCESS = "after success"
 
 
 class PauseChange(Enum):
     """The effect of a failure on whether the pool is paused."""
 
-    NONE = auto()
-    PAUSE = auto()
-    RESUME = auto()
+    NONE = "none"
+    PAUSE = "pause"
+    RESUME = "resume"
 
 
 class Action(NamedTuple):
@@ -102,17 +102,17 @@ class Action(NamedTuple):
 class _Event(Enum):
     """What a failure shows, given the history."""
 
-    FATAL_ERROR = auto()
-    BAD_MESSAGE = auto()
-    DECLARED_OUTAGE = auto()
+    FATAL_ERROR = "fatal error"
+    BAD_MESSAGE = "bad message"
+    DECLARED_OUTAGE = "declared outage"
     # The remaining events are undeclared failures.
-    WITH_EXPLICIT_RETRIES = auto()
-    AT_END_OF_RUN = auto()
-    FIRST = auto()
-    FIRST_IN_STREAK = auto()
-    REPEATED_AMONG_SUCCESSES = auto()
-    REPEATED_WITHOUT_SUCCESS = auto()
-    STUCK = auto()
+    WITH_EXPLICIT_RETRIES = "with explicit retries"
+    AT_END_OF_RUN = "at end of run"
+    FIRST = "first"
+    FIRST_IN_STREAK = "first in streak"
+    REPEATED_AMONG_SUCCESSES = "repeated among successes"
+    REPEATED_WITHOUT_SUCCESS = "repeated without success"
+    STUCK = "stuck"
 
 
 # The action for a single message that has retries left. `_next_attempt` covers batches and the last retry.
