@@ -289,7 +289,6 @@ struct ReadMode {
 }
 
 /// Everything that a caller can observe of a read, apart from the sizes of its batches.
-#[derive(Debug, PartialEq)]
 struct Outcome {
     rows: Option<RecordBatch>,
     error: Option<String>,
@@ -324,11 +323,12 @@ fn read(scan: &TopicScan, mode: &ReadMode, uses_cache: bool) -> Outcome {
     };
 
     let next_offsets = reader.next_offsets().filter(|_| error.is_none()).cloned();
-    // How far an outgrown read gets depends on its batches, and its rows are discarded.
-    let is_outgrown = matches!(error, Some(ScanError::Outgrown));
+    // The size of the batches decides whether an invalid record or a later wider one ends such a read. Its caller
+    // discards the rows, and reports the invalid record either way.
+    let is_outgrown = mode.may_outgrow && error.is_some();
     Outcome {
         rows: (!is_outgrown).then(|| concat_batches(&schema, &batches).unwrap()),
-        error: error.map(|error| error.to_string()),
+        error: error.map(|error| if is_outgrown { String::new() } else { error.to_string() }),
         lost: if next_offsets.is_some() { reader.take_lost() } else { Vec::new() },
         at_end: next_offsets.map(|offsets| (reader.notices().clone(), offsets, reader.progress().has_gaps())),
     }
@@ -337,7 +337,15 @@ fn read(scan: &TopicScan, mode: &ReadMode, uses_cache: bool) -> Outcome {
 /// Reads a scan three times with the cache: to mark it, to fill it, and to hit it. Two readers do so concurrently.
 fn check_read(scan: &TopicScan, mode: &ReadMode) {
     let expected = read(scan, mode, false);
-    let check = || (0..3).for_each(|_| assert_eq!(read(scan, mode, true), expected, "{mode:?} {:?}", scan.parts()));
+    let check = || {
+        for _ in 0..3 {
+            let found = read(scan, mode, true);
+            assert_eq!(found.error, expected.error, "{mode:?} {:?}", scan.parts());
+            assert_eq!(found.lost, expected.lost, "{mode:?} {:?}", scan.parts());
+            assert_eq!(found.at_end, expected.at_end, "{mode:?} {:?}", scan.parts());
+            assert_eq!(found.rows, expected.rows, "{mode:?} {:?}", scan.parts());
+        }
+    };
     std::thread::scope(|scope| {
         scope.spawn(check);
         check();
