@@ -1,7 +1,7 @@
 //! Tests that compare scanned tables with the records they came from.
 
-mod column_cache;
 mod column_requests;
+mod model;
 mod tables;
 mod widening;
 

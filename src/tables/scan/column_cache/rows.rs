@@ -79,16 +79,20 @@ impl RowFilter {
             return Some(selected);
         }
 
-        let load_if = |is_needed: bool, column: Column<'_>| match is_needed {
-            true => chunk.array(column.key()).filter(|array| array.len() == offsets.len()).map(Some),
-            false => Some(None),
-        };
-        let timestamps = load_if(!self.times.is_all(), Column::Timestamps)?;
-        let timestamps = timestamps.as_ref().map(|array| array.as_primitive::<TimestampMillisecondType>().values());
-        let keys = load_if(self.keys.is_some(), Column::RawKeys)?;
-        let keys = keys.as_ref().map(|array| array.as_binary::<i32>()).zip(self.keys.as_ref());
-        let sizes = load_if(budget.is_some(), Column::RecordSizes)?;
-        let sizes = sizes.as_ref().map(|array| array.as_primitive::<UInt32Type>().values());
+        let load = |column: Column<'_>| chunk.array(column.key()).filter(|array| array.len() == offsets.len());
+        let mut timestamps = None;
+        if !self.times.is_all() {
+            timestamps =
+                Some(load(Column::Timestamps)?.as_primitive_opt::<TimestampMillisecondType>()?.values().clone());
+        }
+        let mut keys = None;
+        if let Some(filter) = &self.keys {
+            keys = Some((load(Column::RawKeys)?.as_binary_opt::<i32>()?.clone(), filter));
+        }
+        let mut sizes = None;
+        if budget.is_some() {
+            sizes = Some(load(Column::RecordSizes)?.as_primitive_opt::<UInt32Type>()?.values().clone());
+        }
         let mut wanted_offsets =
             self.selection.as_ref().map(|all| all.within(range.partition, &(range.start..range.end)));
 
@@ -96,8 +100,10 @@ impl RowFilter {
         for row in first..end {
             selected.visited += 1;
             let is_selected = wanted_offsets.as_mut().is_none_or(|wanted| skip_to(wanted, offsets[row]))
-                && timestamps.is_none_or(|timestamps| self.times.contains(timestamps[row]))
-                && keys.is_none_or(|(keys, filter)| filter.contains(keys.is_valid(row).then(|| keys.value(row))));
+                && timestamps.as_ref().is_none_or(|timestamps| self.times.contains(timestamps[row]))
+                && keys
+                    .as_ref()
+                    .is_none_or(|(keys, filter)| filter.contains(keys.is_valid(row).then(|| keys.value(row))));
             if !is_selected {
                 continue;
             }
@@ -107,7 +113,7 @@ impl RowFilter {
                 _ => selected.runs.push(row..row + 1),
             }
             count += 1;
-            if let Some((budget, sizes)) = budget.as_deref_mut().zip(sizes)
+            if let Some((budget, sizes)) = budget.as_deref_mut().zip(sizes.as_ref())
                 && budget.charge_row(range.partition, sizes[row] as usize)
             {
                 selected.next_offset = offsets[row] + 1;

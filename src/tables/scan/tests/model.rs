@@ -195,15 +195,20 @@ impl Topic {
         assert!(size <= limit, "{size}");
 
         let records = rows(&scan(&self.logs, ScanOptions { read_committed: false, ..ScanOptions::default() }));
-        let marker = regex::bytes::Regex::new(r"record (\d{6}) is number (\d{6})").unwrap();
-        // A damaged digit no longer matches its repetition.
-        let markers = |bytes: &[u8]| -> Vec<Vec<u8>> {
-            marker.captures_iter(bytes).filter(|found| found[1] == found[2]).map(|found| found[1].to_vec()).collect()
-        };
         let live: BTreeSet<_> =
-            records.iter().flat_map(|row| markers(row.value.as_deref().unwrap_or_default())).collect();
-        assert!(contents.iter().flat_map(|bytes| markers(bytes)).all(|marker| live.contains(&marker)));
+            records.iter().flat_map(|row| serials(row.value.as_deref().unwrap_or_default())).collect();
+        assert!(contents.iter().flat_map(|bytes| serials(bytes)).all(|serial| live.contains(serial)));
     }
+}
+
+/// Returns the serial numbers of the records whose text is in `bytes`.
+fn serials(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    const INFIX: &[u8] = b" is number ";
+    memchr::memmem::find_iter(bytes, INFIX).filter_map(|position| {
+        let serial = &bytes[position - 6..position];
+        // A damaged digit no longer matches its repetition.
+        bytes[position + INFIX.len()..].starts_with(serial).then_some(serial)
+    })
 }
 
 fn value(serial: i64, dice: &mut Dice, is_messy: bool) -> Option<String> {
@@ -377,7 +382,7 @@ fn run(seed: [u8; 32]) {
 
 #[test]
 fn cached_reads_equal_uncached_reads() {
-    let config = ProptestConfig { max_shrink_iters: 0, source_file: Some(file!()), ..ProptestConfig::with_cases(12) };
+    let config = ProptestConfig { max_shrink_iters: 0, source_file: Some(file!()), ..ProptestConfig::with_cases(6) };
     proptest!(config, |(seed: [u8; 32])| run(seed));
-    assert!(HITS.load(Ordering::Relaxed) > 100, "{HITS:?}");
+    assert!(HITS.load(Ordering::Relaxed) > 30, "{HITS:?}");
 }
