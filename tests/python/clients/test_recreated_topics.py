@@ -1,7 +1,12 @@
-"""Offsets read from a deleted topic are not committed to a recreated topic with the same name."""
+"""Offsets read from a deleted topic are not committed to a recreated topic with the same name.
 
+A producer partitions records by the recreated topic's partition count.
+"""
+
+import asyncio
 import contextlib
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
@@ -125,3 +130,93 @@ def test_message_from_another_cluster_is_committed_by_topic_name(cluster: sl.Clu
         with mirror.consumer(topic.name, **SETTINGS) as other:
             consumer.commit(next(other))
     assert skipped(cluster, topic.name) == 1
+
+
+KEYS = [f"key-{number % 40}" for number in range(600)]
+
+
+def recreate_with(cluster: sl.Cluster, name: str, partitions: int) -> None:
+    cluster.topic(name).delete()
+    cluster.create_topic(name, num_partitions=partitions)
+
+
+def check_partitioned(cluster: sl.Cluster, name: str) -> dict[int, tuple[int, int]]:
+    """Check that the topic has the numbers of `KEYS` where a new producer puts them. Return their positions."""
+    reference = cluster.create_topic(f"{name}-reference", num_partitions=len(cluster.topic(name).latest_offsets()))
+    with cluster.producer() as producer:
+        expected = {key: producer.send(reference, key=key).result().partition for key in set(KEYS)}
+
+    rows = cluster.topic(name).scan(key_format="text", value_format="text").to_pyarrow().to_pylist()
+    rows.sort(key=lambda row: row["offset"])
+    for key, partition in expected.items():
+        stored = [(row["partition"], int(row["value"])) for row in rows if row["key"] == key]
+        assert stored == [(partition, number) for number, sent in enumerate(KEYS) if sent == key]
+    return {int(row["value"]): (row["partition"], row["offset"]) for row in rows}
+
+
+@pytest.mark.parametrize(("before", "after"), [(1, 5), (7, 3), (3, 1)])
+@pytest.mark.parametrize(
+    "settings",
+    [{}, {"batch_size": 200, "compression_type": "zstd"}, {"enable_idempotence": False, "acks": 1}],
+    ids=["default", "small batches", "not idempotent"],
+)
+def test_producer_partitions_keys_for_the_recreated_topic(
+    cluster: sl.Cluster, new_topic: Callable[..., sl.Topic], before: int, after: int, settings: dict[str, Any]
+) -> None:
+    name = new_topic(partitions=before).name
+    with cluster.producer(**settings) as producer:
+        producer.send(name, "deleted", key="key-0").result()
+        recreate_with(cluster, name, after)
+        deliveries = [producer.send(name, str(number), key=key) for number, key in enumerate(KEYS)]
+        producer.flush()
+        results = [delivery.result(timeout=0) for delivery in deliveries]
+    reported = {number: (result.partition, result.offset) for number, result in enumerate(results)}
+    assert reported == check_partitioned(cluster, name)
+
+
+def test_transaction_partitions_keys_for_the_recreated_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.producer(transactional_id=topic.name) as producer:
+        with producer.transaction():
+            producer.send(topic.name, "deleted", key="key-0")
+        recreate_with(cluster, topic.name, 5)
+        with producer.transaction():
+            for number, key in enumerate(KEYS):
+                producer.send(topic.name, str(number), key=key)
+    check_partitioned(cluster, topic.name)
+
+
+def test_async_producer_partitions_keys_for_the_recreated_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    async def send() -> list[sl.RecordMetadata]:
+        async with cluster.async_producer() as producer:
+            await producer.send(topic.name, "deleted", key="key-0")
+            recreate_with(cluster, topic.name, 5)
+            deliveries = [producer.send(topic.name, str(number), key=key) for number, key in enumerate(KEYS)]
+            return [await delivery for delivery in deliveries]
+
+    reported = {number: (result.partition, result.offset) for number, result in enumerate(asyncio.run(send()))}
+    assert reported == check_partitioned(cluster, topic.name)
+
+
+def test_send_table_partitions_keys_for_the_recreated_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    rows = [{"key": key, "number": str(number)} for number, key in enumerate(KEYS)]
+    # The buffer is too small for the table, so the switch happens while rows are being added.
+    with cluster.producer(batch_size=200, buffer_memory=4_000) as producer:
+        producer.send(topic.name, "deleted", key="key-0").result()
+        recreate_with(cluster, topic.name, 5)
+        sent = producer.send_table(topic.name, rows, key="key", value="number")
+    check_partitioned(cluster, topic.name)
+    assert [written.rows for written in sent.partitions.values()] == cluster.topic(topic.name).latest_offsets()
+
+
+def test_explicit_partitions_are_kept_in_the_recreated_topic(cluster: sl.Cluster, topic: sl.Topic) -> None:
+    with cluster.producer(linger_ms=60_000) as producer:
+        producer.partitions_for(topic.name)
+        recreate_with(cluster, topic.name, 5)
+        pinned = []
+        for number, key in enumerate(KEYS):
+            producer.send(topic.name, str(number), key=key)
+            pinned.append(producer.send(topic.name, "-1", key=f"pinned-{number}", partition=0))
+        added = producer.send(topic.name, "-1", partition=4)
+    assert {delivery.result().partition for delivery in pinned} == {0}
+    assert added.result().partition == 4
+    check_partitioned(cluster, topic.name)

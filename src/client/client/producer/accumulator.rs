@@ -4,9 +4,10 @@
 //! once in the sender's list. Memory is accounted per batch: at least `batch.size` is reserved when a batch is created,
 //! the reservation doubles as the batch grows beyond that, and it is released when the batch completes.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
 use strandline_common::clock::SharedClock;
@@ -16,7 +17,7 @@ use strandline_connection::TrafficSnapshot;
 use strandline_network::config::ProducerConfig;
 use strandline_network::metadata::CachedTopicMetadata;
 use strandline_protocol::ErrorCode;
-use strandline_record::{BatchBuilder, BatchOptions, Codec};
+use strandline_record::{BatchBuilder, BatchError, BatchOptions, Codec};
 use tokio::sync::Notify;
 
 use super::ProducerRecord;
@@ -25,6 +26,7 @@ use super::delivery::{BatchDeliveryHandle, RecordDeliveryFuture};
 use super::failures::UnreportedSendFailures;
 use super::partition_queue::{CompressionRatio, UnsentBatch, UnsentBatchQueue};
 use super::partitioner::{StickyPartitioner, partition_of_key, random_partition};
+use super::repartition::{DisplacedBatch, PinnedRecords, RepartitionedBatch, TopicLayout};
 use super::size_limits::describe_oversized_record;
 use super::wakeup::SenderWakeup;
 use crate::ClientError;
@@ -33,7 +35,7 @@ use crate::metrics::{ProducerCounters, ProducerSnapshot};
 /// Why a record was not accepted.
 #[derive(Debug)]
 pub enum RecordAppendRejection {
-    /// The topic or the given partition is not known (yet).
+    /// The topic or the given partition is not known (yet), or the caller's queues were replaced.
     Topic,
     /// `buffer.memory` is used up.
     Memory,
@@ -48,6 +50,9 @@ pub struct RecordAccumulator {
     clock: SharedClock,
     /// Each record looks up its topic, and comparing a few names costs less than hashing one.
     topics: RwLock<BTreeMap<Arc<str>, Arc<TopicBatchQueues>>>,
+    /// The topics that the sender must [repartition](super::repartition).
+    recreated_topics: Mutex<BTreeSet<Arc<str>>>,
+    repartitioned: Notify,
     memory: BufferMemory,
     /// Partitions with unsent batches that the sender has not seen yet.
     ready_queues: Mutex<Vec<Arc<UnsentBatchQueue>>>,
@@ -73,9 +78,10 @@ pub struct RecordAccumulator {
 /// The queues of a topic's partitions.
 #[derive(Debug)]
 pub(crate) struct TopicBatchQueues {
-    id: Uuid,
-    /// The topic's partition count in the latest metadata.
-    partition_count: usize,
+    /// The topic for which records are partitioned.
+    layout: TopicLayout,
+    /// Set once a recreated topic has replaced this one.
+    is_replaced: AtomicBool,
     /// Queues are never removed. A replacement queue would reuse the old queue's sequence numbers, and the broker would
     /// acknowledge its batches as duplicates without writing them.
     partitions: Vec<Arc<UnsentBatchQueue>>,
@@ -104,6 +110,8 @@ impl RecordAccumulator {
             config,
             clock,
             topics: RwLock::default(),
+            recreated_topics: Mutex::default(),
+            repartitioned: Notify::new(),
             memory,
             ready_queues: Mutex::default(),
             sender_wakeup: Arc::default(),
@@ -172,7 +180,7 @@ impl RecordAccumulator {
             return Err(RecordAppendRejection::Never(self.too_large_error(max_record_size)));
         }
 
-        let count = topic.partition_count;
+        let count = topic.partition_count();
         let partition = match record.partition {
             Some(partition) => partition,
             None if count == 1 => 0,
@@ -197,6 +205,10 @@ impl RecordAccumulator {
         };
 
         let mut inner = queue.inner.lock();
+        // Checked under the queue's lock, so that a repartition misses no record.
+        if topic.is_replaced() {
+            return Err(RecordAppendRejection::Topic);
+        }
         // The transaction may have been closed since the first check.
         if let Some(transactions) = self.transactions.as_ref().filter(|transactions| !transactions.accepts_records()) {
             // Release the queue lock to avoid a deadlock: the sender locks the transaction before the queue.
@@ -225,6 +237,9 @@ impl RecordAccumulator {
             self.grow_batch(open, needed)?;
         }
         let index = open.builder.append(timestamp, record.key, record.value, record.headers.iter().copied());
+        if record.partition.is_some() {
+            open.pinned.push(index as u32);
+        }
 
         // A compressed batch can outgrow its reservation. Account for the excess, but never wait for it.
         let excess = open.builder.uncompressed_size().saturating_sub(open.reserved_bytes);
@@ -273,7 +288,14 @@ impl RecordAccumulator {
             delivery.skip_linger_when_awaited(self.sender_wakeup.clone());
         }
         self.track_batch(&delivery);
-        Ok(UnsentBatch { builder, delivery, created_at: self.clock.monotonic(), reserved_bytes: size, size_limit })
+        Ok(UnsentBatch {
+            builder,
+            delivery,
+            pinned: PinnedRecords::default(),
+            created_at: self.clock.monotonic(),
+            reserved_bytes: size,
+            size_limit,
+        })
     }
 
     /// Reserves more memory for an open batch, so that it can hold at least `needed` bytes.
@@ -300,37 +322,105 @@ impl RecordAccumulator {
         ClientError::with_message(ErrorCode::MESSAGE_TOO_LARGE, "send", Some(&message))
     }
 
-    /// Creates the queues of a topic's partitions, or adds queues for new partitions.
+    /// Creates the queues of a topic's partitions, or adds queues for new partitions. If the topic was recreated with
+    /// another partition count, only asks the sender to switch to it.
     pub fn set_partitions(&self, name: &Arc<str>, id: Uuid, partition_count: usize) {
+        let layout = TopicLayout { id, partition_count };
         let mut topics = self.topics.write();
-        let known = topics.get(name);
-        if known.is_some_and(|known| (known.id, known.partition_count) == (id, partition_count)) {
-            return;
+        match topics.get(name) {
+            Some(known) if known.layout == layout => {}
+            Some(known) if known.layout.needs_repartition_for(layout) => self.request_repartition(name.clone()),
+            known => {
+                let queues = TopicBatchQueues::new(name, layout, known.map(Arc::as_ref));
+                topics.insert(name.clone(), Arc::new(queues));
+            }
         }
+    }
 
-        let mut partitions = known.map(|known| known.partitions.clone()).unwrap_or_default();
-        let compression_ratio =
-            known.map_or_else(|| Arc::new(CompressionRatio::new()), |known| known.compression_ratio.clone());
-        // If the topic id is unchanged, a smaller count comes from stale metadata and does not mean that partitions
-        // were deleted.
-        let is_recreated = known.is_some_and(|known| known.id != id);
-        for (index, queue) in
-            partitions.iter().enumerate().filter(|(index, _)| is_recreated || *index < partition_count)
-        {
-            queue.is_deleted.store(index >= partition_count, Ordering::Release);
+    /// Asks the sender to switch to a recreated topic.
+    pub(super) fn request_repartition(&self, topic: Arc<str>) {
+        if self.recreated_topics.lock().insert(topic) {
+            self.sender_wakeup.notify_one();
         }
-        for partition in partitions.len()..partition_count {
-            partitions.push(Arc::new(UnsentBatchQueue::new(name.clone(), partition as i32, compression_ratio.clone())));
-        }
+    }
 
-        let queues = TopicBatchQueues {
-            id,
-            partition_count,
-            partitions,
-            sticky_partitioner: StickyPartitioner::default(),
-            compression_ratio,
-        };
-        topics.insert(name.clone(), Arc::new(queues));
+    /// Returns the topics for which a repartition was requested.
+    pub(super) fn recreated_topics(&self) -> Vec<Arc<str>> {
+        self.recreated_topics.lock().iter().cloned().collect()
+    }
+
+    /// Withdraws the request to repartition a topic, and wakes the calls that wait for it.
+    pub(super) fn end_repartition(&self, topic: &str) {
+        self.recreated_topics.lock().remove(topic);
+        self.repartitioned.notify_waiters();
+    }
+
+    /// Waits until no repartition of a topic is pending.
+    pub(super) async fn until_repartitioned(&self, topic: &str) {
+        loop {
+            let repartitioned = self.repartitioned.notified();
+            if !self.recreated_topics.lock().contains(topic) {
+                return;
+            }
+            repartitioned.await;
+        }
+    }
+
+    /// Switches to a recreated topic, and moves the records of `sent_batches` and of all unsent batches to their new
+    /// partitions. Returns the batches that could not be moved.
+    pub(super) fn repartition(
+        &self,
+        name: &Arc<str>,
+        layout: TopicLayout,
+        sent_batches: Vec<DisplacedBatch>,
+    ) -> Vec<(DisplacedBatch, BatchError)> {
+        // The write lock keeps new records from overtaking the displaced ones.
+        let mut topics = self.topics.write();
+        let previous = topics.get(name).cloned();
+        let mut displaced = sent_batches;
+        if let Some(previous) = &previous {
+            previous.is_replaced.store(true, Ordering::Release);
+            let unsent = previous.partitions.iter().flat_map(|queue| queue.take_older(Duration::MAX));
+            displaced.extend(unsent.map(DisplacedBatch::from));
+        }
+        // Batches expire from the front of a queue. The sort is stable, so it preserves each partition's order.
+        displaced.sort_by_key(|batch| batch.created_at);
+
+        let queues = Arc::new(TopicBatchQueues::new(name, layout, previous.as_deref()));
+        let mut moved = Vec::new();
+        let mut failed = Vec::new();
+        for batch in displaced {
+            match batch.repartition(&self.config, layout.partition_count) {
+                Ok(RepartitionedBatch { parts, positions }) => {
+                    let deliveries: Vec<_> = parts.into_iter().map(|part| self.enqueue_part(&queues, part)).collect();
+                    moved.push((batch.delivery, deliveries, positions));
+                }
+                Err(error) => failed.push((batch, error)),
+            }
+        }
+        topics.insert(name.clone(), queues);
+        drop(topics);
+
+        // This wakes the application's tasks, so it must not hold the lock that they need to send.
+        for (whole, parts, positions) in moved {
+            whole.distribute(parts, positions);
+            self.release_batch(&whole, 0);
+        }
+        self.sender_wakeup.notify_one();
+        failed
+    }
+
+    /// Queues one part of a displaced batch, and returns its delivery handle.
+    fn enqueue_part(&self, topic: &TopicBatchQueues, part: UnsentBatch) -> Arc<BatchDeliveryHandle> {
+        let delivery = part.delivery.clone();
+        self.track_batch(&delivery);
+
+        // Queues are never removed, so even a pinned record of a deleted partition has one.
+        let queue = &topic.partitions[delivery.partition() as usize];
+        if queue.push_full(part) {
+            self.ready_queues.lock().push(queue.clone());
+        }
+        delivery
     }
 
     /// Like [`RecordAccumulator::set_partitions`], but only for a topic that records were sent to.
@@ -486,9 +576,51 @@ impl Drop for LingerGuard<'_> {
 }
 
 impl TopicBatchQueues {
+    /// Creates the queues for `layout`, keeping those of the `previous` layout.
+    fn new(name: &Arc<str>, layout: TopicLayout, previous: Option<&TopicBatchQueues>) -> TopicBatchQueues {
+        let mut partitions = previous.map(|previous| previous.partitions.clone()).unwrap_or_default();
+        let compression_ratio =
+            previous.map_or_else(|| Arc::new(CompressionRatio::new()), |previous| previous.compression_ratio.clone());
+
+        // If the topic id is unchanged, a smaller count comes from stale metadata and does not mean that partitions
+        // were deleted.
+        let is_recreated = previous.is_some_and(|previous| previous.layout.id != layout.id);
+        for (index, queue) in partitions.iter().enumerate() {
+            *queue.layout.lock() = layout;
+            if is_recreated || index < layout.partition_count {
+                queue.is_deleted.store(index >= layout.partition_count, Ordering::Release);
+            }
+        }
+        for index in partitions.len()..layout.partition_count {
+            partitions.push(Arc::new(UnsentBatchQueue::new(
+                name.clone(),
+                index as i32,
+                layout,
+                compression_ratio.clone(),
+            )));
+        }
+
+        TopicBatchQueues {
+            layout,
+            is_replaced: AtomicBool::new(false),
+            partitions,
+            sticky_partitioner: StickyPartitioner::default(),
+            compression_ratio,
+        }
+    }
+
+    pub(super) fn layout(&self) -> TopicLayout {
+        self.layout
+    }
+
     /// Returns the number of known partitions.
     pub(crate) fn partition_count(&self) -> usize {
-        self.partition_count
+        self.layout.partition_count
+    }
+
+    /// Returns whether a recreated topic has replaced this one, so that its queues must be looked up again.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.is_replaced.load(Ordering::Acquire)
     }
 }
 

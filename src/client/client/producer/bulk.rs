@@ -259,6 +259,13 @@ impl<'a> BulkProducer<'a> {
                         }
                     });
                 }
+                RecordAppendRejection::Topic if self.queues.is_replaced() => {
+                    self.fetch_metadata();
+                    rejection = match self.append(number, record) {
+                        Ok(()) => return Ok(true),
+                        Err(rejection) => rejection,
+                    };
+                }
                 RecordAppendRejection::Topic => {
                     if !self.has_fetched_metadata {
                         let fetched = connector.runtime.block_on(async {
@@ -278,7 +285,7 @@ impl<'a> BulkProducer<'a> {
 
                     rejection = match self.append(number, record) {
                         Ok(()) => return Ok(true),
-                        Err(RecordAppendRejection::Topic) => {
+                        Err(RecordAppendRejection::Topic) if !self.queues.is_replaced() => {
                             RecordAppendRejection::Never(self.missing_partition_error(record))
                         }
                         Err(rejection) => rejection,
@@ -432,20 +439,22 @@ impl BulkDeliveryTracker {
 
     /// Adds a completed batch's results to the report.
     fn report_batch(&mut self, mut batch_records: BulkProducerBatchRecords) {
-        let written = self.report.written.entry(batch_records.batch.partition());
         match (batch_records.batch.written_base_offset(), &batch_records.records[..]) {
             // The batch was written as a whole, so the records' results need not be checked individually.
             (Some(base), [TrackedRecord { index_in_batch: first, .. }, ..]) => {
                 let last = batch_records.records.last().map_or(*first, |record| record.index_in_batch);
                 let offset_of = |index: u32| base.map(|base| base + i64::from(index));
-                written.or_default().add(batch_records.records.len() as u64, offset_of(*first), offset_of(last));
+                let written = self.report.written.entry(batch_records.batch.partition()).or_default();
+                written.add(batch_records.records.len() as u64, offset_of(*first), offset_of(last));
             }
             _ => {
-                let mut summary = PartitionWriteSummary::default();
                 for TrackedRecord { index_in_batch, number_delta } in &batch_records.records {
                     let delivery = batch_records.batch.delivery(*index_in_batch, -1);
                     match delivery.peek() {
-                        Some(Ok(delivered)) => summary.add(1, delivered.offset, delivered.offset),
+                        Some(Ok(delivered)) => {
+                            let written = self.report.written.entry(delivered.partition).or_default();
+                            written.add(1, delivered.offset, delivered.offset);
+                        }
                         Some(Err(error)) => {
                             let number = batch_records.first_number + u64::from(*number_delta);
                             self.report.failed.push(FailedRecord { number, error });
@@ -454,9 +463,6 @@ impl BulkDeliveryTracker {
                         // Unreachable, because the batch is complete.
                         None => {}
                     }
-                }
-                if summary.count > 0 {
-                    written.or_default().add(summary.count, summary.first_offset, summary.last_offset);
                 }
             }
         }

@@ -2,14 +2,15 @@
 //!
 //! A [`RecordDeliveryFuture`] is a reference to the batch's state plus the record's index, so it needs no allocation.
 //! When a batch is split because it is too large or contains invalid records, its state points to the states of its two
-//! parts. When a batch is merged into an earlier batch, its state points to that batch's state.
+//! parts. When a batch is merged into an earlier batch, its state points to that batch's state. When its topic is
+//! recreated, its state points to one part per new partition.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use parking_lot::Mutex;
@@ -91,7 +92,7 @@ pub(crate) enum BatchSplitPoint {
 
 /// Where a record is after its batch has been split.
 pub(crate) struct SplitPosition {
-    /// 0 for the first part, and 1 for the second.
+    /// The index of the part.
     pub(crate) part: usize,
     /// The record's index in that part.
     pub(crate) index: u32,
@@ -128,6 +129,8 @@ enum BatchDeliveryState {
     Split(BatchSplitPoint, [Arc<BatchDeliveryHandle>; 2]),
     /// The batch into which these records were merged, and the index of the first record in that batch.
     Joined(Arc<BatchDeliveryHandle>, u32),
+    /// The batches in other partitions that these records were moved to, and each record's position in them.
+    Distributed(Vec<Arc<BatchDeliveryHandle>>, Vec<SplitPosition>),
 }
 
 impl BatchDeliveryHandle {
@@ -192,6 +195,7 @@ impl BatchDeliveryHandle {
             BatchDeliveryState::Done(..) => return true,
             BatchDeliveryState::Split(_, parts) => parts.to_vec(),
             BatchDeliveryState::Joined(whole, _) => vec![whole.clone()],
+            BatchDeliveryState::Distributed(parts, _) => parts.clone(),
         };
         parts.iter().all(|part| part.is_done())
     }
@@ -234,6 +238,13 @@ impl BatchDeliveryHandle {
         callbacks.into_iter().for_each(|callback| whole.on_done(callback));
     }
 
+    /// Records that this batch's records were moved to `parts`. `positions` has an entry for each record.
+    pub(crate) fn distribute(&self, parts: Vec<Arc<BatchDeliveryHandle>>, positions: Vec<SplitPosition>) {
+        for callback in self.set_state(BatchDeliveryState::Distributed(parts, positions)) {
+            self.on_done(callback);
+        }
+    }
+
     /// Changes the state, and wakes waiting tasks. Runs the callbacks if the batch is done, and otherwise returns them.
     fn set_state(&self, new_state: BatchDeliveryState) -> Vec<DeliveryCallback> {
         let is_done = matches!(new_state, BatchDeliveryState::Done(..));
@@ -273,7 +284,28 @@ impl BatchDeliveryHandle {
                 drop(state);
                 first.on_done(Box::new(move || second.on_done(callback)));
             }
+            BatchDeliveryState::Distributed(parts, _) => {
+                let parts = parts.clone();
+                drop(state);
+                on_all_done(&parts, callback);
+            }
         }
+    }
+}
+
+/// Runs `callback` once all `parts` are done. A chain of callbacks could overflow the stack with thousands of parts.
+fn on_all_done(parts: &[Arc<BatchDeliveryHandle>], callback: DeliveryCallback) {
+    let pending_count = Arc::new(AtomicUsize::new(parts.len()));
+    let callback = Arc::new(Mutex::new(Some(callback)));
+    for part in parts {
+        let pending_count = pending_count.clone();
+        let callback = callback.clone();
+        part.on_done(Box::new(move || {
+            if pending_count.fetch_sub(1, Ordering::AcqRel) == 1 {
+                let callback = callback.lock().take();
+                callback.into_iter().for_each(|callback| callback());
+            }
+        }));
     }
 }
 
@@ -295,9 +327,9 @@ impl RecordDeliveryFuture {
         &self.batch.topic
     }
 
-    /// Returns the partition of the record.
+    /// Returns the partition of the record. Until it is written, a recreation of the topic can change it.
     pub fn partition(&self) -> i32 {
-        self.batch.partition
+        self.peek().and_then(Result::ok).map_or(self.batch.partition, |delivered| delivered.partition)
     }
 
     /// Returns whether the result is known.
@@ -354,7 +386,7 @@ impl RecordDeliveryFuture {
                         return None;
                     }
                     BatchDeliveryState::Done(outcome, observed) => {
-                        let result = self.record_result(outcome, index);
+                        let result = self.record_result(outcome, batch.partition, index);
                         if observation == ErrorObservation::Mark && result.is_err() {
                             observed.insert(index);
                         }
@@ -369,17 +401,22 @@ impl RecordDeliveryFuture {
                         index += *start;
                         merged_batch.clone()
                     }
+                    BatchDeliveryState::Distributed(parts, positions) => {
+                        let position = &positions[index as usize];
+                        index = position.index;
+                        parts[position.part].clone()
+                    }
                 }
             };
             batch = part;
         }
     }
 
-    fn record_result(&self, outcome: &BatchDeliveryOutcome, index: u32) -> Result<DeliveredRecord> {
+    fn record_result(&self, outcome: &BatchDeliveryOutcome, partition: i32, index: u32) -> Result<DeliveredRecord> {
         match outcome {
             BatchDeliveryOutcome::Written { base_offset, append_time } => Ok(DeliveredRecord {
                 topic: self.batch.topic.clone(),
-                partition: self.batch.partition,
+                partition,
                 offset: base_offset.map(|base| base + i64::from(index)),
                 timestamp: append_time.unwrap_or(self.timestamp),
             }),
@@ -420,8 +457,6 @@ impl fmt::Debug for RecordDeliveryFuture {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::AtomicUsize;
-
     use super::*;
 
     fn written(base_offset: i64) -> BatchDeliveryOutcome {

@@ -32,6 +32,7 @@ use super::partitions::{
     CompletedBatch, FailureScope, InFlightBatch, PartitionStatusChange, ProduceBatchScheduler, ProducerSendContext,
     SplitBatch, VersionedProduceRequest,
 };
+use super::repartition::{DisplacedBatch, TopicLayout};
 use super::transaction::{TxnResponse, VersionedTxnRequest};
 use crate::{ClientError, Result};
 
@@ -139,6 +140,8 @@ impl ProducerStateMachine {
         view: &MetadataSnapshot,
         may_send: impl FnMut(NodeId) -> bool,
     ) -> Vec<OutgoingProduceRequest> {
+        self.repartition_recreated_topics(now, view);
+
         let skips_linger = self.accumulator.sender_wakeup.take_linger_skip() || self.accumulator.is_flush_in_progress();
         let context = ProducerSendContext { now, view, skips_linger };
         let Some(transactions) = &self.accumulator.transactions else {
@@ -165,6 +168,25 @@ impl ProducerStateMachine {
         requests
             .map(|request| OutgoingProduceRequest { max_version: request.max_version.min(max_version), ..request })
             .collect()
+    }
+
+    /// Switches to each recreated topic that has no batch in flight.
+    fn repartition_recreated_topics(&mut self, now: Duration, view: &MetadataSnapshot) {
+        for topic in self.accumulator.recreated_topics() {
+            let known = self.accumulator.queues(&topic).map(|queues| queues.layout());
+            if let Some((known, layout)) = known.zip(TopicLayout::in_view(view, &topic))
+                && known.needs_repartition_for(layout)
+            {
+                let Some(sent_batches) = self.scheduler.take_displaced(&topic, layout) else { continue };
+                for (batch, cause) in self.accumulator.repartition(&topic, layout, sent_batches) {
+                    let DisplacedBatch { delivery, reserved_bytes, .. } = batch;
+                    let outcome = BatchDeliveryOutcome::failed(ClientError::invalid(format!("{topic}: {cause}")));
+                    self.complete_batch(CompletedBatch { delivery, reserved_bytes, outcome, was_sent: false }, now);
+                }
+                self.scheduler.activate_ready_queues(self.accumulator.take_ready_queues());
+            }
+            self.accumulator.end_repartition(&topic);
+        }
     }
 
     fn build_request(&self, node: NodeId, batches: Vec<InFlightBatch>) -> OutgoingProduceRequest {
@@ -224,6 +246,7 @@ impl ProducerStateMachine {
         self.output.status_changes.extend(results.status_changes);
         self.output.wants_metadata |= results.wants_metadata;
         self.output.topics_needing_limits.extend(results.topics_needing_limits);
+        results.recreated_topics.into_iter().for_each(|topic| self.accumulator.request_repartition(topic));
         results.coalesced.iter().for_each(|batch| self.accumulator.release_batch(batch, 0));
         for SplitBatch { whole, parts } in results.split {
             parts.iter().for_each(|part| self.accumulator.track_batch(part));

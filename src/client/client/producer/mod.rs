@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `accumulator`, `partition_queue` | the queues of unsent records and their memory, which are all that `send` touches |
 //! | [`partitioner`] | choosing the partition of a record |
+//! | `repartition` | moving pending records after their topic was recreated with another partition count |
 //! | `size_limits` | the message for an oversized record |
 //! | `topic_limits` | the largest batch that a topic and its brokers accept |
 //! | `partitions` | the state machine that schedules batches, assigns sequence numbers, and handles responses |
@@ -33,6 +34,7 @@ pub mod partition_queue;
 pub mod partitioner;
 pub(crate) mod partitions;
 pub mod record_queue;
+mod repartition;
 mod sender;
 mod size_limits;
 mod topic_limits;
@@ -247,6 +249,7 @@ impl Producer {
                 let view = self.network.refresh(scope).await?;
                 let partition_count = view.topics.get(record.topic).map_or(0, |topic| topic.partitions.len());
                 self.accumulator.set_partitions_if_known(&topic.name, view.topic_id(record.topic), partition_count);
+                self.wait_for_repartition(record.topic, within).await?;
 
                 if partition as usize >= partition_count {
                     let message = format!("{} has no partition {partition}: it has {partition_count}", record.topic);
@@ -274,7 +277,20 @@ impl Producer {
             () = self.accumulator.shutdown.begun() => return Err(self.accumulator.closed_error()),
         };
         self.accumulator.set_partitions(&topic.name, topic.id, topic.partitions.len());
+        self.wait_for_repartition(&topic.name, within).await?;
         Ok(topic)
+    }
+
+    /// If a topic was recreated, waits up to `within` until the sender has switched to its new partitions.
+    async fn wait_for_repartition(&self, topic: &str, within: Duration) -> Result<()> {
+        tokio::select! {
+            biased;
+            () = self.accumulator.until_repartitioned(topic) => Ok(()),
+            () = self.accumulator.shutdown.begun() => Err(self.accumulator.closed_error()),
+            () = self.network.connector().clock.sleep(within) => {
+                Err(ClientError::timeout(format!("the partitions of recreated topic {topic}"), within))
+            }
+        }
     }
 
     /// Sends all accepted records without waiting for `linger.ms`, and waits until every record has been written or has

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use strandline_record::BatchBuilder;
 
 use super::delivery::BatchDeliveryHandle;
+use super::repartition::{PinnedRecords, TopicLayout};
 
 /// The recent compression ratio of a topic's batches, stored as the bits of an `f32`.
 #[derive(Debug)]
@@ -22,6 +23,8 @@ pub struct UnsentBatchQueue {
     pub(super) inner: Mutex<UnsentBatchQueueState>,
     /// The index of the sender's state for this partition.
     pub(crate) slot: OnceLock<usize>,
+    /// The topic for which the records were partitioned.
+    pub(super) layout: Mutex<TopicLayout>,
     /// Whether the topic was recreated without this partition.
     pub(super) is_deleted: AtomicBool,
     /// The uncompressed size at which a batch is full, or 0 for `batch.size`. The sender sets it.
@@ -40,6 +43,7 @@ pub(super) struct UnsentBatchQueueState {
 pub(crate) struct UnsentBatch {
     pub(crate) builder: BatchBuilder,
     pub(crate) delivery: Arc<BatchDeliveryHandle>,
+    pub(crate) pinned: PinnedRecords,
     /// The monotonic time at which the batch was created.
     pub(crate) created_at: Duration,
     /// The bytes of buffer memory reserved for the batch.
@@ -74,9 +78,23 @@ impl CompressionRatio {
 }
 
 impl UnsentBatchQueue {
-    pub(super) fn new(topic: Arc<str>, partition: i32, compression_ratio: Arc<CompressionRatio>) -> UnsentBatchQueue {
+    pub(super) fn new(
+        topic: Arc<str>,
+        partition: i32,
+        layout: TopicLayout,
+        compression_ratio: Arc<CompressionRatio>,
+    ) -> UnsentBatchQueue {
         let (inner, slot, is_deleted, size_limit) = Default::default();
-        UnsentBatchQueue { topic, partition, inner, slot, is_deleted, size_limit, compression_ratio }
+        let layout = Mutex::new(layout);
+        UnsentBatchQueue { topic, partition, inner, slot, layout, is_deleted, size_limit, compression_ratio }
+    }
+
+    /// Adds a batch behind the full ones. Returns whether the queue must be added to the sender's ready list.
+    pub(super) fn push_full(&self, batch: UnsentBatch) -> bool {
+        let mut inner = self.inner.lock();
+        debug_assert!(inner.open_batch.is_none(), "the batch would overtake the open one");
+        inner.full_batches.push_back(batch);
+        !std::mem::replace(&mut inner.is_in_ready_list, true)
     }
 
     /// Returns the next batch to send at `now`: a full one, or the open one if it has waited for `linger` or
@@ -103,6 +121,7 @@ impl UnsentBatchQueue {
                 break;
             }
 
+            first.pinned.append(&next.pinned, start);
             first.reserved_bytes += next.reserved_bytes;
             first.delivery.set_records(first.builder.record_count().unsigned_abs());
             next.delivery.merge_into(&first.delivery, start);

@@ -15,6 +15,8 @@
 //! `next_requests`, on the same connection, so that a partition's batches arrive in order.
 //!
 //! Rules:
+//! - The batches of a topic that was recreated with another partition count wait to be
+//!   [repartitioned](super::repartition).
 //! - A leaderless partition waits and requests a metadata refresh. If its topic was recreated without it, its batches
 //!   fail.
 //! - An idempotent producer has one id for all partitions. If a partition needs a new epoch, the producer bumps its own
@@ -40,11 +42,12 @@ use strandline_protocol::{ErrorCode, Str};
 
 use super::delivery::{BatchDeliveryHandle, BatchDeliveryOutcome};
 use super::partition_queue::UnsentBatchQueue;
+use super::repartition::{DisplacedBatch, TopicLayout};
 use crate::{ClientError, Result};
 use partition::{BatchDrainContext, PartitionProduceState, PartitionSendAction, ProducerIdAndEpoch, SealedBatch};
 
 /// The first version of Produce that identifies topics by id.
-const TOPIC_IDS_MIN_VERSION: i16 = 13;
+pub(super) const TOPIC_IDS_MIN_VERSION: i16 = 13;
 
 /// A batch in a request.
 pub struct InFlightBatch {
@@ -89,6 +92,8 @@ pub(crate) struct BatchSchedulerOutput {
     pub(crate) coalesced: Vec<Arc<BatchDeliveryHandle>>,
     /// The topics whose size limit should be fetched and passed to [`ProduceBatchScheduler::set_max_batch_size`].
     pub(crate) topics_needing_limits: Vec<Arc<str>>,
+    /// The topics whose batches wait to be repartitioned.
+    pub(crate) recreated_topics: Vec<Arc<str>>,
     pub(crate) status_changes: Vec<PartitionStatusChange>,
     /// Whether the cluster metadata appears to be stale.
     pub(crate) wants_metadata: bool,
@@ -342,6 +347,12 @@ impl ProduceBatchScheduler {
                 continue;
             }
 
+            let current_layout = TopicLayout::in_view(context.view, &queue.topic);
+            if current_layout.is_some_and(|current| queue.layout.lock().needs_repartition_for(current)) {
+                self.results.recreated_topics.push(queue.topic.clone());
+                continue;
+            }
+
             let Some((leader, _)) = context.view.leader(&queue.topic, queue.partition) else {
                 self.note_leaderless(slot, context.view);
                 continue;
@@ -364,7 +375,7 @@ impl ProduceBatchScheduler {
             self.results.coalesced.append(&mut self.partitions[slot].coalesced);
 
             match next {
-                PartitionSendAction::Batch(sealed) => {
+                PartitionSendAction::Batch(mut sealed) => {
                     // Without sequence numbers, newer batches could overtake one that is rejected as too large.
                     if !self.config.idempotent && self.config.acks != 0 {
                         let is_grown =
@@ -373,7 +384,8 @@ impl ProduceBatchScheduler {
                     }
                     let (size, sent) = requests.entry(leader).or_default();
                     *size += sealed.bytes.len();
-                    let topic_id = context.view.topic_id(&self.partitions[slot].queue.topic);
+                    let topic_id = current_layout.map_or(Uuid::ZERO, |layout| layout.id);
+                    sealed.attempted_topic_id = topic_id;
                     sent.push(InFlightBatch { slot, topic_id, sent_at: context.now, sealed });
                 }
                 PartitionSendAction::Wait(until) => until.into_iter().for_each(|at| self.wake_no_later_than(at)),
@@ -409,6 +421,14 @@ impl ProduceBatchScheduler {
         for partition in self.partitions_of(topic) {
             partition.update_size_limit(|limit| limit.set_topic_limit(size));
         }
+    }
+
+    /// Takes the sent batches of a topic that was recreated as `layout`. Returns `None` while any are in flight.
+    pub(crate) fn take_displaced(&mut self, topic: &str, layout: TopicLayout) -> Option<Vec<DisplacedBatch>> {
+        if self.partitions_of(topic).any(|partition| partition.has_batches_in_flight()) {
+            return None;
+        }
+        Some(self.partitions_of(topic).flat_map(|partition| partition.take_displaced(layout)).collect())
     }
 
     fn partitions_of(&mut self, topic: &str) -> impl Iterator<Item = &mut PartitionProduceState> {

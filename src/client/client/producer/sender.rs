@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use strandline_common::ids::{NodeId, TopicPartition};
+use strandline_common::ids::{NodeId, TopicPartition, Uuid};
 use strandline_common::random;
 use strandline_connection::PendingResponse;
 use strandline_network::config::ProducerConfig;
@@ -24,7 +24,7 @@ use strandline_protocol::{ApiKey, ErrorCode};
 
 use super::accumulator::RecordAccumulator;
 use super::machine::{OutgoingProduceRequest, ProducerStateMachine};
-use super::partitions::{InFlightBatch, PartitionStatusChange};
+use super::partitions::{InFlightBatch, PartitionStatusChange, TOPIC_IDS_MIN_VERSION};
 use super::transaction::TxnResponse;
 use super::{failures, topic_limits};
 use crate::{ClientError, Result};
@@ -201,12 +201,12 @@ impl ProducerSender {
         due_at
     }
 
-    fn send(&mut self, now: Duration, outgoing: OutgoingProduceRequest) {
+    fn send(&mut self, now: Duration, mut outgoing: OutgoingProduceRequest) {
         let node = outgoing.node;
         self.brokers.on_request_sent(node, now);
         self.count_request(now, &outgoing.batches);
 
-        let queued = self.queue_request(&outgoing);
+        let queued = self.queue_request(&mut outgoing);
         let sent = outgoing.batches;
         match queued {
             Ok(reply) => {
@@ -244,12 +244,16 @@ impl ProducerSender {
     }
 
     /// Queues a request to a broker's connection.
-    fn queue_request(&self, outgoing: &OutgoingProduceRequest) -> Result<PendingResponse<ProduceRequest>> {
-        let OutgoingProduceRequest { node, request, max_version, .. } = outgoing;
+    fn queue_request(&self, outgoing: &mut OutgoingProduceRequest) -> Result<PendingResponse<ProduceRequest>> {
+        let OutgoingProduceRequest { node, request, max_version, batches } = outgoing;
+        let request = &*request;
         let connection = self.network.ready_connection(*node);
         let connection = connection
             .ok_or_else(|| ClientError::disconnected(&format!("broker {node}").into(), "the connection just ended"))?;
         let version = connection.version_up_to(ApiKey::Produce, *max_version)?;
+        if version < TOPIC_IDS_MIN_VERSION {
+            batches.iter_mut().for_each(|batch| batch.sealed.attempted_topic_id = Uuid::ZERO);
+        }
         if self.config.acks == 0 { connection.send(request, version) } else { connection.start(request, version) }
     }
 

@@ -45,7 +45,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId};
+use strandline_common::ids::{NodeId, Offset, ProducerEpoch, ProducerId, Uuid};
 use strandline_record::batch::increment_sequence;
 use strandline_record::{Batch, BatchBuilder, BatchError, BatchOptions, BatchProducerFields};
 
@@ -53,6 +53,7 @@ use super::batch_limit::BatchSizeLimit;
 use crate::ClientError;
 use crate::producer::delivery::{BatchDeliveryHandle, BatchSplitPoint};
 use crate::producer::partition_queue::{UnsentBatch, UnsentBatchQueue};
+use crate::producer::repartition::{DisplacedBatch, PinnedRecords, TopicLayout};
 
 /// The batch size that every topic is assumed to accept.
 const ALWAYS_ACCEPTED_BYTES: usize = 1024;
@@ -84,6 +85,9 @@ pub(crate) struct SealedBatch {
     pub(crate) attempts: u32,
     /// Whether the batch may already be in the log, because an attempt got no response or an inconclusive one.
     pub(super) may_be_written: bool,
+    /// The topic id in the last attempt, or [`Uuid::ZERO`] if its request identified the topic by name.
+    pub(crate) attempted_topic_id: Uuid,
+    pinned: PinnedRecords,
     order: BatchOrderKey,
     /// The producer id and epoch under which the sequence number was assigned.
     identity: Option<ProducerIdAndEpoch>,
@@ -319,7 +323,7 @@ impl PartitionProduceState {
 
     /// Assigns the batch its sequence numbers, encodes it, and marks it as in flight.
     fn seal_batch(&mut self, unsent: UnsentBatch) -> PartitionSendAction {
-        let UnsentBatch { mut builder, delivery, created_at, reserved_bytes, .. } = unsent;
+        let UnsentBatch { mut builder, delivery, pinned, created_at, reserved_bytes, .. } = unsent;
         let record_count = builder.record_count();
         let uncompressed_size = builder.uncompressed_size();
 
@@ -350,6 +354,8 @@ impl PartitionProduceState {
             reserved_bytes,
             attempts: 1,
             may_be_written: false,
+            attempted_topic_id: Uuid::ZERO,
+            pinned,
             order,
             identity,
             base_sequence,
@@ -473,6 +479,41 @@ impl PartitionProduceState {
         old
     }
 
+    pub(super) fn has_batches_in_flight(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    /// Takes the batches that were sent to the predecessor of the recreated topic `layout`, in order. A batch that the
+    /// new topic may already contain stays, because only its sequence number keeps it from being written twice.
+    pub(super) fn take_displaced(&mut self, layout: TopicLayout) -> Vec<DisplacedBatch> {
+        debug_assert!(self.in_flight.is_empty());
+        let exists = (self.queue.partition as usize) < layout.partition_count;
+        let may_be_in_new_topic = |sealed: &SealedBatch| {
+            exists && sealed.may_be_written && [Uuid::ZERO, layout.id].contains(&sealed.attempted_topic_id)
+        };
+
+        let rejected = self.out_of_sequence.extract_if(.., |(sealed, _)| !may_be_in_new_topic(sealed));
+        let mut displaced: Vec<SealedBatch> = rejected.map(|(sealed, _)| sealed).collect();
+        for sealed in std::mem::take(&mut self.retry_queue) {
+            if may_be_in_new_topic(&sealed) {
+                self.retry_queue.push_back(sealed);
+            } else {
+                displaced.push(sealed);
+            }
+        }
+        self.is_producer_known = false;
+
+        // A broker accepts any first sequence number from an unknown producer, except in a transaction, where it must
+        // be 0. If the deleted topic has acknowledged some of a transaction's records, the transaction rightly fails.
+        let is_first = |sealed: &SealedBatch| sealed.identity == self.identity && sealed.base_sequence == 0;
+        let is_transactional =
+            |sealed: &SealedBatch| Batch::parse(&sealed.bytes).is_ok_and(|batch| batch.is_transactional());
+        if self.is_idle() && displaced.first().is_some_and(|first| is_first(first) && is_transactional(first)) {
+            self.next_sequence = 0;
+        }
+        displaced.into_iter().map(DisplacedBatch::from).collect()
+    }
+
     /// Returns when the oldest batch that is not in flight was created.
     pub(super) fn oldest_created_at(&self) -> Option<Duration> {
         let refused = self.out_of_sequence.first().map(|(sealed, _)| sealed.created_at);
@@ -512,6 +553,13 @@ impl PartitionProduceState {
     }
 }
 
+impl From<SealedBatch> for DisplacedBatch {
+    fn from(sealed: SealedBatch) -> DisplacedBatch {
+        let SealedBatch { bytes, delivery, pinned, created_at, reserved_bytes, .. } = sealed;
+        DisplacedBatch { bytes: Ok(bytes), delivery, pinned, created_at, reserved_bytes }
+    }
+}
+
 impl SealedBatch {
     /// Splits the batch into two that share its position and its sequence numbers. Neither part may be empty. The
     /// second part takes over the reserved memory.
@@ -534,10 +582,14 @@ impl SealedBatch {
         let batch = Batch::parse(&self.bytes)?;
         // This producer built the batch, so its size needs no limit.
         let body = batch.body(i32::MAX as usize)?;
+        let mut pinned = <[PinnedRecords; 2]>::default();
         for (index, record) in (0..).zip(body.iter()) {
             let record = record?;
-            let part = split_point.locate(index).part;
-            builders[part].append(record.timestamp, record.key, record.value, record.headers);
+            let position = split_point.locate(index);
+            builders[position.part].append(record.timestamp, record.key, record.value, record.headers);
+            if self.pinned.contains(index) {
+                pinned[position.part].push(position.index);
+            }
         }
 
         let uncompressed_sizes = builders.each_ref().map(BatchBuilder::uncompressed_size);
@@ -551,6 +603,7 @@ impl SealedBatch {
             record_count: counts[part],
             uncompressed_size: uncompressed_sizes[part],
             reserved_bytes: [0, self.reserved_bytes][part],
+            pinned: std::mem::take(&mut pinned[part]),
             order: orders[part],
             base_sequence: sequences[part],
             ..*self
