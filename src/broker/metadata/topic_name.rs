@@ -4,7 +4,9 @@
 const MAX_LENGTH: usize = 249;
 
 /// Kafka's internal topics. Clients see them marked as internal.
-pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+pub const INTERNAL_TOPICS: [&str; 3] = [OFFSETS_TOPIC, "__transaction_state", "__share_group_state"];
+/// The topic that stores groups and their offsets.
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
 /// The topic that stores the cluster metadata. It is not visible to clients.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";

@@ -9,6 +9,7 @@ use strandline_common::ids::{Offset, Timestamp, TopicPartition};
 use strandline_common::job_names;
 use strandline_log::fs::SharedFs;
 use strandline_log::{Log, LogReader, TruncateToTimeError};
+use strandline_metadata::topic_name::OFFSETS_TOPIC;
 use strandline_record::{Batch, EndTxnMarker, RecordView};
 
 use super::assemble::{AssembledLogDir, CopyError, open_log};
@@ -73,6 +74,12 @@ fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, Trun
     Ok(has_gaps)
 }
 
+/// Returns whether a log of `__consumer_offsets` predates its snapshot. A snapshot that is taken over the Kafka protocol
+/// writes the whole log itself.
+fn has_group_history(reader: &LogReader, snapshot_time: Timestamp) -> Result<bool, TruncateToTimeError> {
+    Ok(reader.end_at(snapshot_time)?.unwrap_or(reader.log_end_offset()) > 0)
+}
+
 /// Returns the offset after the last record before `end`, or 0 if the log has none.
 fn after_last_record(reader: &LogReader, end: Offset) -> Result<Offset, TruncateToTimeError> {
     // The record is usually just before `end`, so search backward in growing steps.
@@ -118,9 +125,10 @@ impl AssembledLogDir {
         &mut self,
         fs: &SharedFs,
         restore_time: Timestamp,
+        snapshot_time: Timestamp,
         now: Timestamp,
     ) -> Result<PointInTimeRestore, CopyError> {
-        let mut as_of = PointInTimeRestore { restore_time, ..PointInTimeRestore::default() };
+        let mut as_of = PointInTimeRestore { restore_time, lacks_group_history: true, ..PointInTimeRestore::default() };
         let remote = self.remote_ranges(fs.as_ref())?;
         let mut topics_by_loss_reason: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
 
@@ -162,6 +170,9 @@ impl AssembledLogDir {
                 }
             }
 
+            if id.topic == OFFSETS_TOPIC && has_group_history(&reader, snapshot_time).map_err(fail)? {
+                as_of.lacks_group_history = false;
+            }
             as_of.add_offsets(&id, &reader, retained_end)?;
             if let Some(first_newer_offset) = first_newer_offset
                 && PointInTimeRestore::is_truncated(&id.topic)

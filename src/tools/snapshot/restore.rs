@@ -118,7 +118,11 @@ impl Restoring<'_> {
         }
         self.options.users.iter().try_for_each(|record| copy.image.apply(record))?;
 
-        let as_of = self.options.as_of.map(|moment| copy.truncate_to_time(self.fs, moment, self.now)).transpose()?;
+        let as_of = self
+            .options
+            .as_of
+            .map(|moment| copy.truncate_to_time(self.fs, moment, manifest.taken, self.now))
+            .transpose()?;
         // If the new brokers' properties are unknown, assume the original retention.
         let origin_values = if self.options.has_properties { None } else { shorter_retention(&manifest.defaults) };
         copy.note_expired(self.fs, origin_values.as_ref().unwrap_or(self.values), self.now)?;

@@ -96,6 +96,55 @@ def test_share_group_is_restored_to_point_in_time(origin: sl.Cluster, tmp_path: 
         assert work(restored, "orders", 2) == [(1, b"waiting"), (2, b"new")]
 
 
+def test_groups_of_a_protocol_snapshot_skip_no_records_after_a_restore_to_a_point_in_time(tmp_path: Path) -> None:
+    with sl.Cluster() as origin:
+        moment = origin.clock.timestamp - 60_000
+        with origin.producer() as producer:
+            producer.send("orders", "waiting", timestamp=moment - 1)
+            producer.send("orders", "undone", timestamp=moment)
+        origin.admin().alter_offsets("billing", {("orders", 0): 2})
+        work(origin, "orders", 2)
+        run("snapshot", tmp_path / "backup", "-b", origin.bootstrap_servers)
+
+    notes = run("restore", tmp_path / "backup", tmp_path / "data", "--as-of", iso(moment)).stderr
+    assert "group billing restarts at the beginning of orders-0" in notes
+    assert "share group workers restarts at the beginning of orders-0" in notes
+    with sl.Cluster(tmp_path / "data") as restored:
+        assert restored.admin().committed_offsets("billing")["orders", 0].offset == 0
+        assert work(restored, "orders", 1) == [(0, b"waiting")]
+
+    # A full restore keeps the latest offsets.
+    assert "restarts" not in run("restore", tmp_path / "backup", tmp_path / "full").stderr
+    with sl.Cluster(tmp_path / "full") as restored:
+        assert restored.admin().committed_offsets("billing")["orders", 0].offset == 2
+
+
+def test_share_group_with_pruned_state_skips_no_records(tmp_path: Path) -> None:
+    state_log = "__share_group_state"
+    with sl.Cluster(clock="manual", share_coordinator_state_topic_num_partitions=1) as origin:
+        send(origin, "finished")
+        work(origin, "orders", 1)
+        send(origin, "waiting")
+        # The state is lost only once its segment is deleted.
+        origin.admin().alter_configs(topic=state_log, set={"segment.ms": 1_000})
+        origin.clock.advance("1m")
+        before_pruning = origin.clock.timestamp
+        while origin.topic(state_log).earliest_offsets() == [0]:
+            origin.admin().alter_offsets("workers", {("orders", 0): 1})
+        origin.clock.advance("1m")
+        after_pruning = origin.clock.timestamp
+        assert work(origin, "orders", 1) == [(1, b"waiting")]
+        origin.snapshot(tmp_path / "backup")
+
+    for moment, first_offset in [(before_pruning, 0), (after_pruning, 1)]:
+        data = tmp_path / str(moment)
+        notes = run("restore", tmp_path / "backup", data, "--as-of", iso(moment)).stderr
+        assert ("share group workers restarts at the beginning of orders-0" in notes) == (first_offset == 0)
+        with sl.Cluster(data, clock="manual") as restored:
+            records = [(0, b"finished"), (1, b"waiting")][first_offset:]
+            assert work(restored, "orders", len(records)) == records
+
+
 def test_an_aborted_transaction_with_old_timestamps_stays_aborted(origin: sl.Cluster, tmp_path: Path) -> None:
     origin.create_topic("orders", retention_ms=-1)
     with origin.producer(transactional_id="t") as producer:

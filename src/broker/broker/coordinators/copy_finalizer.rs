@@ -48,6 +48,8 @@ pub use positions::{ClusterGroupOffsets, expiring_groups, write_positions};
 const MAX_OPEN_FILES: usize = 64;
 /// The maximum number of times that a coordinator's timeouts are fired. One timeout may schedule another.
 const MAX_ROUNDS: usize = 1_000;
+/// Why a group's position at the restore time is unknown, if [`PointInTimeRestore::lacks_group_history`] is set.
+const NO_GROUP_HISTORY: &str = "a snapshot taken over the Kafka protocol contains only its latest offsets";
 
 /// The reason why a copy cannot be finalized.
 #[derive(Debug, thiserror::Error)]
@@ -101,6 +103,8 @@ pub struct PointInTimeRestore {
     pub unknown_from: CheckpointOffsets,
     /// The partitions of internal topics that may be missing records that existed at the restore time.
     pub lossy_partitions: BTreeSet<TopicPartition>,
+    /// Whether the snapshot was taken over the Kafka protocol, which returns only each group's latest position.
+    pub lacks_group_history: bool,
     /// The timestamp and producer epoch of each producer's last commit marker.
     pub committed_txns: BTreeMap<ProducerId, (Timestamp, ProducerEpoch)>,
     /// Each producer's first marker after the restore time in each partition, as (is a commit, producer epoch).
@@ -117,6 +121,20 @@ impl PointInTimeRestore {
     /// instead, because its earlier states may have been deleted.
     pub fn is_truncated(topic: &str) -> bool {
         topic != SHARE_STATE.name
+    }
+
+    /// Returns the offset of a partition's oldest record.
+    fn start_offset(&self, partition: &TopicPartition) -> Offset {
+        self.start_offsets.get(partition).copied().unwrap_or(0)
+    }
+
+    /// Returns why a partition of `__consumer_offsets` may lack commits from before the restore time.
+    fn missing_commits_cause(&self, partition: &TopicPartition) -> Option<&'static str> {
+        if self.lacks_group_history {
+            return Some(NO_GROUP_HISTORY);
+        }
+        let cause = "compaction of __consumer_offsets may have removed its offsets of that time";
+        self.lossy_partitions.contains(partition).then_some(cause)
     }
 
     /// Returns whether a job wrote its first state after the restore time.

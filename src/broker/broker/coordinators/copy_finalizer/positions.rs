@@ -26,7 +26,7 @@ use strandline_protocol::Str;
 
 use super::super::loading::{CoordinatorLoadError, replay_log};
 use super::super::topics::{InternalTopic, OFFSETS, SHARE_STATE};
-use super::{ClusterSnapshotRecovery, SnapshotRecoveryError, SnapshotRecoveryInput, done_ranges};
+use super::{ClusterSnapshotRecovery, NO_GROUP_HISTORY, SnapshotRecoveryError, SnapshotRecoveryInput, done_ranges};
 
 /// The maximum number of records per batch.
 const MAX_BATCH_RECORDS: usize = 1_000;
@@ -81,7 +81,7 @@ impl ClusterSnapshotRecovery<'_> {
     /// Clamps committed offsets to the end offset of their partition.
     ///
     /// In a point-in-time restore, a group that had not yet committed an offset gets its later offset, also clamped.
-    /// If compaction may have removed its earlier commit, it restarts at the log start offset instead. Jobs that had
+    /// If the copy may lack its earlier commit, it restarts at the log start offset instead. Jobs that had
     /// not started yet lose their offsets.
     pub(super) fn clamp_group_offsets(
         &mut self,
@@ -104,16 +104,17 @@ impl ClusterSnapshotRecovery<'_> {
             let later_commits =
                 copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_first_commit(key));
 
-            // If compaction may have removed a group's earlier commit, its later commit could skip records. A job's
-            // position is in its state topic.
-            let is_lossy = copy.as_of.is_some_and(|as_of| as_of.lossy_partitions.contains(&partition));
+            // If the copy may lack a group's earlier commit, its later commit could skip records. A job's position is in
+            // its state topic.
+            let loss_cause = copy.as_of.and_then(|as_of| as_of.missing_commits_cause(&partition));
+            let is_lossy = loss_cause.is_some();
             let (uncertain_commits, later_commits): (Vec<_>, Vec<_>) = later_commits
                 .partition(|((group, _), _)| is_lossy && self.image.topic(&job_names::state_topic(group)).is_none());
 
             let mut records = Vec::new();
             let mut uncertain_by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             for ((group, id), _) in uncertain_commits {
-                let start = copy.as_of.and_then(|as_of| as_of.start_offsets.get(id)).copied().unwrap_or(0);
+                let start = copy.as_of.map_or(0, |as_of| as_of.start_offset(id));
                 records.push(offset_record(group, id.clone(), start, String::new(), self.now));
                 uncertain_by_group.entry(group).or_default().push(id.to_string());
             }
@@ -146,20 +147,16 @@ impl ClusterSnapshotRecovery<'_> {
             }
 
             self.append_all::<GroupCoordinatorShard>(&partition, &records)?;
-            self.warnings.extend(uncertain_by_group.into_iter().map(|(group, ids)| {
-                format!(
-                    "group {group} restarts at the beginning of {}, because compaction of {} may have removed its \
-                     offsets of that time: to avoid repeating records, set its offsets before it starts",
-                    ids.join(", "),
-                    OFFSETS.name
-                )
-            }));
+            if let Some(cause) = loss_cause {
+                let warnings = uncertain_by_group.iter().map(|(group, ids)| rewind_warning("group", group, ids, cause));
+                self.warnings.extend(warnings);
+            }
         }
         Ok(())
     }
 
     /// Removes offsets past the end of each partition from the share group states. A point-in-time restore also rolls
-    /// the states back to the restore time, if the share state log still contains that history.
+    /// the states back to the restore time, or to the log start offset if the copy may lack their state of that time.
     pub(super) fn clamp_share_states(
         &mut self,
         copy: &SnapshotRecoveryInput<'_>,
@@ -172,44 +169,64 @@ impl ClusterSnapshotRecovery<'_> {
             };
 
             let restore_offset = copy.as_of.and_then(|as_of| as_of.truncation_offsets.get(&partition));
-            // An earlier state can be rebuilt only if no prefix of the share state log has been deleted.
-            let has_history = self.logs.get(&partition).is_some_and(|log| log.log_start_offset() == 0);
             let at_restore_time = match restore_offset {
-                Some(restore_offset) if has_history => {
-                    self.replay_partition::<ShareCoordinatorShard>(&partition, *restore_offset, values)?
-                }
-                _ => None,
+                Some(offset) => self.replay_partition::<ShareCoordinatorShard>(&partition, *offset, values)?,
+                None => None,
             };
+            let loss_cause = restore_offset.and_then(|_| self.missing_share_states_cause(copy, &partition));
 
             let mut records = Vec::new();
+            let mut rewound_by_group: BTreeMap<&str, Vec<String>> = BTreeMap::new();
             for (key, state) in latest.states() {
                 let Some(topic) = self.image.topic_by_id(key.topic_id) else { continue };
                 let id = TopicPartition::new(topic.name.as_str(), key.partition);
-                if restore_offset.is_some() && !has_history {
-                    let group = &key.group_id;
-                    self.warnings.push(format!(
-                        "share group {group} keeps its later progress in {id}: its state at that time was deleted"
-                    ));
+                let end = self.end(copy, &id);
+                if restore_offset.is_none() && !state.reaches_beyond(end) {
+                    continue;
                 }
 
                 let restored_state = at_restore_time.as_ref().and_then(|at_restore_time| at_restore_time.state(key));
-                let end = self.end(copy, &id);
-                if restore_offset.is_some() || state.reaches_beyond(end) {
-                    let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
-                    if restore_offset.is_some() && restored_state.is_none() {
-                        // The state did not exist at the restore time, and the restored group is at an earlier epoch.
-                        snapshot.state_epoch = 0;
-                    }
-                    records.push(share::ShareStateRecord {
-                        key: key.clone(),
-                        value: ShareStateRecordValue::Snapshot(snapshot),
-                    });
+                let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
+                if restore_offset.is_some() && restored_state.is_none() {
+                    // The state may not have existed at the restore time, and the restored group is at an earlier epoch.
+                    snapshot.state_epoch = 0;
                 }
+
+                // The group's later progress could skip records that it had not finished at the restore time.
+                let is_start_known = restored_state.is_some_and(|restored| restored.start_offset >= 0);
+                if loss_cause.is_some() && !is_start_known && state.start_offset >= 0 {
+                    snapshot.update.start_offset = copy.as_of.map_or(0, |as_of| as_of.start_offset(&id)).min(end);
+                    snapshot.update.completed_count = 0;
+                    snapshot.update.batches.clear();
+                    rewound_by_group.entry(&key.group_id).or_default().push(id.to_string());
+                }
+                records.push(share::ShareStateRecord {
+                    key: key.clone(),
+                    value: ShareStateRecordValue::Snapshot(snapshot),
+                });
             }
 
             self.append_all::<ShareCoordinatorShard>(&partition, &records)?;
+            if let Some(cause) = loss_cause {
+                let warnings =
+                    rewound_by_group.iter().map(|(group, ids)| rewind_warning("share group", group, ids, cause));
+                self.warnings.extend(warnings);
+            }
         }
         Ok(())
+    }
+
+    /// Returns why a partition of the share state log may lack states from before the restore time.
+    fn missing_share_states_cause(
+        &self,
+        copy: &SnapshotRecoveryInput<'_>,
+        partition: &TopicPartition,
+    ) -> Option<&'static str> {
+        if copy.as_of?.lacks_group_history {
+            return Some(NO_GROUP_HISTORY);
+        }
+        let is_pruned = self.logs.get(partition)?.log_start_offset() > 0;
+        is_pruned.then_some("its state of that time may have been deleted")
     }
 
     /// Appends records to the internal topic's partition for `key`, creating the partition's log if necessary.
@@ -265,6 +282,15 @@ impl ClusterSnapshotRecovery<'_> {
         let records = records.map(|record| GroupRecord::Share { group_id: group.to_owned(), record });
         self.append_for_key::<GroupCoordinatorShard>(&OFFSETS, group, &records)
     }
+}
+
+/// Describes a group that restarts at the log start offset of `partitions`.
+fn rewind_warning(kind: &str, group: &str, partitions: &[String], cause: &str) -> String {
+    format!(
+        "{kind} {group} restarts at the beginning of {}, because {cause}: to avoid repeating records, set its offsets \
+         before it starts",
+        partitions.join(", ")
+    )
 }
 
 fn offset_record(group: &str, id: TopicPartition, offset: Offset, metadata: String, now: Timestamp) -> GroupRecord {
