@@ -17,7 +17,7 @@ _INTERVALS = ("DateOffset", "relativedelta", "MonthDayNano")
 type _TaggedValue = tuple[str, Any]
 
 
-def plain(value: Any, is_key: bool = False) -> _TaggedValue:
+def plain(value: Any) -> _TaggedValue:
     """Reduce an object for the JSON writer, which supports only exact built-in types.
 
     Returns
@@ -39,7 +39,7 @@ def plain(value: Any, is_key: bool = False) -> _TaggedValue:
         case _ if (
             value_type.__name__ in ("ndarray", "int64") and value_type.__module__ == "numpy" and value.dtype.kind != "c"
         ):
-            return _reduce_numpy(value, is_key)
+            return _reduce_numpy(value)
         case UUID():
             return "value", str(value)
         case dt.datetime():
@@ -52,7 +52,7 @@ def plain(value: Any, is_key: bool = False) -> _TaggedValue:
             return "value", float("nan" if value.is_nan() else value)
         case Decimal():
             # Arrow's decimals have no exponent, and at most 76 digits.
-            return "json", str(value) if is_key or abs(value.adjusted()) > 76 else format(value, "f")
+            return "json", str(value) if abs(value.adjusted()) > 76 else format(value, "f")
         case str():
             # The writer handles plain strings itself, unless they contain a lone surrogate.
             return ("json", json.dumps(value)) if value_type is str else ("value", str.__str__(value))
@@ -65,7 +65,7 @@ def plain(value: Any, is_key: bool = False) -> _TaggedValue:
             return "nanoseconds", micros * 1000 + getattr(value, "nanoseconds", 0)
         case Mapping():
             return "value", dict(value)
-        case _ if value_type.__name__ in _INTERVALS and not (is_key and isinstance(value, tuple)):
+        case _ if value_type.__name__ in _INTERVALS:
             return "value", _interval(value)
         case _ if is_list(value):
             return "value", list(value)
@@ -74,7 +74,7 @@ def plain(value: Any, is_key: bool = False) -> _TaggedValue:
         case _ if dataclasses.is_dataclass(value_type):
             return "value", {field.name: getattr(value, field.name) for field in dataclasses.fields(value_type)}
         case _ if value_type.__module__.startswith("numpy") and hasattr(value, "dtype") and value.dtype.kind != "c":
-            return _reduce_numpy(value, is_key)
+            return _reduce_numpy(value)
         case _ if value_type.__module__ == "pyarrow.lib" and hasattr(value, "as_py"):
             return "value", value.as_py()
         case _ if value_type.__name__ == "Period":
@@ -91,13 +91,13 @@ def is_list(value: object) -> bool:
     return isinstance(value, (list, tuple, set, frozenset, ValuesView, *pandas_types))
 
 
-def _reduce_numpy(value: Any, is_key: bool) -> _TaggedValue:
+def _reduce_numpy(value: Any) -> _TaggedValue:
     """Reduce a NumPy array or scalar to a tag and a payload, like `plain`.
 
     The dtype kind "f" is a float, "m" a timedelta and "M" a datetime.
     """
     kind = value.dtype.kind
-    is_narrow_float = kind == "f" and value.itemsize < 8 and not is_key
+    is_narrow_float = kind == "f" and value.itemsize < 8
 
     if value.shape:
         if is_narrow_float and value.ndim == 1 and not hasattr(value, "mask"):
@@ -109,7 +109,7 @@ def _reduce_numpy(value: Any, is_key: bool) -> _TaggedValue:
         # Use the shortest float32 representation, because widening 1.1 to a double would add spurious digits.
         return "value", float(str(value.astype("f4")[()])) if is_narrow_float else Decimal(str(value))
 
-    if kind in "mM" and (is_key or value.dtype != "M8[D]"):
+    if kind in "mM" and value.dtype != "M8[D]":
         micros = value.astype(f"{kind}8[us]")
         nanos = value.astype(f"{kind}8[ns]")
         # Python's own types suffice for NaT, and for any value without nanoseconds.

@@ -29,7 +29,7 @@ pub fn write(value: &Bound<'_, PyAny>, style: Style) -> PyResult<Vec<u8>> {
 pub fn _json_texts<'py>(cells: &Bound<'py, PyList>, style: &str, allow_nan: bool) -> PyResult<Bound<'py, PyList>> {
     let style = match style {
         "value" => Style::Value,
-        "key" => Style::Python,
+        "key" => Style::Stable,
         other => return Err(PyValueError::new_err(format!("style is {other:?}: it must be 'value' or 'key'"))),
     };
 
@@ -291,7 +291,7 @@ impl Writer {
         {
             time::restyled(&text, style, &mut self.out);
         } else {
-            let plain = names::reduction::plain.call(py, (value, style == Style::Python))?;
+            let plain = names::reduction::plain.call(py, (value,))?;
             let (form, plain): (Bound<'_, PyString>, Bound<'_, PyAny>) = plain.extract()?;
             match form.to_str()? {
                 "json" => self.out.extend_from_slice(plain.cast::<PyString>()?.to_str()?.as_bytes()),

@@ -83,7 +83,7 @@ pub fn payload<'a>(value: &'a Bound<'_, PyAny>, what: &str) -> PyResult<Cow<'a, 
 fn other_payload(value: &Bound<'_, PyAny>, what: &str) -> PyResult<Vec<u8>> {
     const TAKES: &str = "bytes (or another buffer), str (sent as UTF-8), a dict, list, dataclass or pydantic model \
                          (sent as JSON), or None; send_table sends the rows of a table";
-    let json = || strandline_python_json::write(value, if what == "key" { Style::Python } else { Style::Value });
+    let json = || strandline_python_json::write(value, if what == "key" { Style::Stable } else { Style::Value });
     if value.is_instance_of::<PyDict>() || value.is_instance_of::<PyList>() {
         return json();
     }

@@ -280,7 +280,7 @@ fn temporal_cells(column: &ArrayRef, style: write::Style) -> Option<Cells> {
 
         let written = match &kind {
             DataType::Date32 => time::date(number, out),
-            DataType::Time32(_) | DataType::Time64(_) => time::time_of_day(parts, style, out),
+            DataType::Time32(_) | DataType::Time64(_) => time::time_of_day(parts, out),
             DataType::Duration(_) => {
                 time::duration(i128::from(number) * i128::from(nanos_per_unit), style, out);
                 Some(())

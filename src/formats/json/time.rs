@@ -56,7 +56,7 @@ pub fn moment((seconds, nanos): (i64, u32), is_utc: bool, style: Style, out: &mu
     out.push(b'"');
     put_date(seconds.div_euclid(DAY), out)?;
     out.push(b'T');
-    put_time(seconds.rem_euclid(DAY), nanos, style, out);
+    put_time(seconds.rem_euclid(DAY), nanos, out);
     if is_utc {
         put_utc(style, out);
     }
@@ -65,10 +65,10 @@ pub fn moment((seconds, nanos): (i64, u32), is_utc: bool, style: Style, out: &mu
 }
 
 /// Appends a time of day. Returns `None` if it is negative or at least 24 hours.
-pub fn time_of_day((seconds, nanos): (i64, u32), style: Style, out: &mut Vec<u8>) -> Option<()> {
+pub fn time_of_day((seconds, nanos): (i64, u32), out: &mut Vec<u8>) -> Option<()> {
     (0..DAY).contains(&seconds).then(|| {
         out.push(b'"');
-        put_time(seconds, nanos, style, out);
+        put_time(seconds, nanos, out);
         out.push(b'"');
     })
 }
@@ -82,7 +82,7 @@ pub fn restyled(text: &str, style: Style, out: &mut Vec<u8>) {
     out.push(b'"');
     out.extend_from_slice(start.as_bytes());
     let nanos = digits.bytes().chain([b'0'; 9]).take(9).fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0'));
-    put_fraction(nanos, style, out);
+    put_fraction(nanos, out);
     out.extend_from_slice(zone.as_bytes());
     if without_utc.is_some() {
         put_utc(style, out);
@@ -131,13 +131,13 @@ fn put_date(days: i64, out: &mut Vec<u8>) -> Option<()> {
     Some(())
 }
 
-fn put_time(seconds: i64, nanos: u32, style: Style, out: &mut Vec<u8>) {
+fn put_time(seconds: i64, nanos: u32, out: &mut Vec<u8>) {
     padded::<2>(seconds / 3_600, out);
     for part in [seconds / 60 % 60, seconds % 60] {
         out.push(b':');
         padded::<2>(part, out);
     }
-    put_fraction(nanos, style, out);
+    put_fraction(nanos, out);
 }
 
 fn put_utc(style: Style, out: &mut Vec<u8>) {
@@ -145,12 +145,11 @@ fn put_utc(style: Style, out: &mut Vec<u8>) {
 }
 
 /// Appends fractional seconds with three, six or nine digits, as needed.
-fn put_fraction(nanos: u32, style: Style, out: &mut Vec<u8>) {
+fn put_fraction(nanos: u32, out: &mut Vec<u8>) {
     if nanos > 0 {
         out.push(b'.');
         padded::<9>(nanos.into(), out);
-        let has_millis = nanos.is_multiple_of(1_000_000) && style != Style::Python;
-        let zeros = 3 * (usize::from(has_millis) + usize::from(nanos.is_multiple_of(1_000)));
+        let zeros = 3 * (usize::from(nanos.is_multiple_of(1_000_000)) + usize::from(nanos.is_multiple_of(1_000)));
         out.truncate(out.len() - zeros);
     }
 }

@@ -3,24 +3,21 @@
 use crate::search::needs_escape;
 
 /// Selects the formatting of values that have more than one JSON representation. A key's bytes determine its partition,
-/// so the styles used for keys must never change.
+/// so [`Style::Stable`] must never change.
 ///
-/// | | [`Style::Value`] | [`Style::Stable`] | [`Style::Python`] | [`Style::Arrow`] |
-/// |---|---|---|---|---|
-/// | large and small floats | `1e+16`, `1e-07` | the same | the same | `1.0e10`, `1.0e-7` |
-/// | half a second | `.500` | the same | `.500000` | `.500` |
-/// | UTC | `+00:00` | `Z` | `Z` | `Z` |
-/// | zero duration | `PT0S` | the same | the same | `P0D` |
+/// | | [`Style::Value`] | [`Style::Stable`] | [`Style::Arrow`] |
+/// |---|---|---|---|
+/// | large and small floats | `1e+16`, `1e-07` | the same | `1.0e10`, `1.0e-7` |
+/// | UTC | `+00:00` | `Z` | `Z` |
+/// | zero duration | `PT0S` | the same | `P0D` |
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Style {
     /// Record values. Times are equal and ordered as text exactly as they are as times, whatever their unit, because
     /// `+` sorts before the digits of a longer fraction.
     Value,
-    /// Text that may become a key: the rows of views, and cells that are written with a declared schema.
+    /// Keys, and text that may become a key: the rows of views, and cells that are written with a declared schema.
     Stable,
-    /// Keys encoded from Python objects.
-    Python,
-    /// Keys encoded from Arrow columns, and command output.
+    /// Command output.
     Arrow,
 }
 

@@ -420,7 +420,7 @@ pub(super) fn json_encoding_plan(
     what: &str,
     columns: &[(usize, &Field)],
 ) -> Result<JsonEncodingPlan, ArrowProduceError> {
-    let style = if what == "key" { Style::Arrow } else { Style::Value };
+    let style = if what == "key" { Style::Stable } else { Style::Value };
     JsonEncodingPlan::new(columns, style)
         .map_err(|unsupported| invalid_column(what, unsupported.column, unsupported.advice))
 }

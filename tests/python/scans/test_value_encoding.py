@@ -100,26 +100,46 @@ def test_json_encoding_and_decoding_match_python_json_module(topic: sl.Topic, pr
 
 
 @pytest.mark.parametrize(
-    ("cell", "send_key", "table_key", "value_text"),
+    ("cell", "text"),
     [
-        (1e16, "1e+16", "1.0e16", "1e+16"),
-        (12345678901.5, "12345678901.5", "1.23456789015e10", "12345678901.5"),
-        (1.5e-5, "1.5e-05", "0.000015", "1.5e-05"),
-        (np.float32(1.1), "1.1", "1.1", "1.1"),
-        (Decimal("0E-8"), "0E-8", "0.00000000", "0.00000000"),
-        (dt.timedelta(0), '"PT0S"', '"P0D"', '"PT0S"'),
-        (dt.time(1, 0, 0, 500_000), '"01:00:00.500000"', '"01:00:00.500"', '"01:00:00.500"'),
-        (uuid.UUID(int=7), *['"00000000-0000-0000-0000-000000000007"'] * 3),
+        (1e16, "1e+16"),
+        (12345678901.5, "12345678901.5"),
+        (1.5e-5, "1.5e-05"),
+        (np.float32(1.1), "1.1"),
+        (np.float32(1e10), "10000000000.0"),
+        (np.array([1.1], "float32"), "[1.1]"),
+        (np.datetime64("2025-01-01"), '"2025-01-01"'),
+        (Decimal("0E-8"), "0.00000000"),
+        (Decimal("1E+3"), "1000"),
+        (dt.timedelta(0), '"PT0S"'),
+        (dt.time(1, 0, 0, 500_000), '"01:00:00.500"'),
+        (uuid.UUID(int=7), '"00000000-0000-0000-0000-000000000007"'),
     ],
 )
 @pytest.mark.filterwarnings("ignore:key. field")
 def test_key_encoding_is_stable_for_send_and_send_table(
-    topic: sl.Topic, producer: sl.Producer, cell: object, send_key: str, table_key: str, value_text: str
+    topic: sl.Topic, producer: sl.Producer, cell: object, text: str
 ) -> None:
     producer.send(topic.name, {"v": cell}, key={"k": cell})
     producer.send_table(topic.name, [{"k": cell, "v": cell}], key=["k"], keep=False)
-    assert values(topic, "key") == [f'{{"k":{text}}}'.encode() for text in (send_key, table_key)]
-    assert values(topic) == [f'{{"v":{value_text}}}'.encode()] * 2
+    assert values(topic, "key") == [f'{{"k":{text}}}'.encode()] * 2
+    assert values(topic) == [f'{{"v":{text}}}'.encode()] * 2
+
+
+@pytest.mark.parametrize("seed", seeds(2))
+@pytest.mark.soak
+def test_all_table_types_produce_the_same_keys_as_send(topic: sl.Topic, producer: sl.Producer, seed: int) -> None:
+    rng = random.Random(seed)
+    rows = [{name: make(rng) for name, make in KINDS.items()} for _ in range(100)]
+    table = pa.Table.from_pylist([{**row, "moment": row["moment"].astimezone(dt.UTC)} for row in rows])
+    for row in rows:
+        producer.send(topic.name, key=row)
+    holders = [rows, table, pd.DataFrame(rows), pd.DataFrame(rows, dtype=object), pl.from_arrow(table)]
+    for holder in holders:
+        producer.send_table(topic.name, holder, key=list(KINDS))
+
+    keys = values(topic, "key")
+    assert keys[100:] == keys[:100] * len(holders)
 
 
 @pytest.mark.parametrize("cells", [(Decimal("1.5"), Decimal("2.25")), ([1], [0.5]), ({"a": 1}, {"b": 1})], ids=str)

@@ -158,7 +158,7 @@ impl Datum<'_> {
             Datum::Bytes(bytes) => write::bytes(bytes, out),
             Datum::Uuid(bytes) => write::uuid(bytes, out),
             Datum::Date(nanos) => time::date((nanos / DAY).try_into().ok()?, out)?,
-            Datum::Time(nanos) => time::time_of_day(parts(nanos)?, Style::Stable, out)?,
+            Datum::Time(nanos) => time::time_of_day(parts(nanos)?, out)?,
             Datum::Timestamp { nanos, has_zone } => time::moment(parts(nanos)?, has_zone, Style::Stable, out)?,
             Datum::Duration(nanos) => time::duration(nanos, Style::Stable, out),
             _ => return None,
