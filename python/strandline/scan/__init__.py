@@ -18,7 +18,6 @@ Examples
 
 from __future__ import annotations
 
-import pickle
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base import advice
@@ -28,6 +27,7 @@ from strandline.errors import KafkaError
 from strandline.scan import _commits as commits, _ends as ends, _preview as preview, _reading as reading
 from strandline.scan._committed import Committed, committed
 from strandline.scan._conversions import ScanConversions
+from strandline.scan._pickling import PickledScan, token
 from strandline.scan._warnings import warn_incomplete_ranges
 
 if TYPE_CHECKING:
@@ -460,14 +460,14 @@ class Scan(ScanConversions):
         self._native.untracked().splits(count)
         return [Scan(part) for part in reading.fixed(self._native).splits(count)]
 
-    def __reduce__(self) -> tuple[Callable[[dict[str, Any]], Scan], tuple[dict[str, Any]]]:
+    def __reduce__(self) -> tuple[Callable[[PickledScan], Scan], tuple[PickledScan]]:
         """Pickle the scan: see `splits`."""
         self._wrapped.mark_pickled()
-        return _restore, (self._wrapped.state(),)
+        return _restore, (PickledScan(self._wrapped.state()),)
 
     def __dask_tokenize__(self) -> object:
         """Identify the scan to Dask, which would otherwise pickle it as if for a worker."""
-        return pickle.dumps(self._wrapped.state())
+        return token(self._wrapped)
 
     def __copy__(self) -> Scan:
         """Return the same object: scans are immutable."""
@@ -512,8 +512,8 @@ def _names(columns: str | Sequence[str]) -> list[str]:
     return [columns] if isinstance(columns, str) else list(columns)
 
 
-def _restore(state: dict[str, Any]) -> Scan:
+def _restore(pickled: PickledScan) -> Scan:
     """Restore a pickled scan."""
     from strandline._strandline import NativeScan
 
-    return Scan(NativeScan.restore(state))
+    return Scan(NativeScan.restore(pickled.state))

@@ -5,6 +5,7 @@ Ray probes the network at startup, so its read tasks are run directly, without s
 
 import importlib.util
 import json
+import logging
 import pickle
 import signal
 import sys
@@ -74,6 +75,29 @@ def test_dask_preserves_list_struct_and_binary_columns(scan: sl.Scan, tmp_path: 
     table = pyarrow.parquet.read_table(tmp_path / "out")
     assert by_id(table) == ROWS
     assert table["key"][0].as_py().startswith(b"\xff")
+
+
+def test_a_password_reaches_dask_workers_but_no_token_plan_or_log(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    from distributed import Client
+
+    from support.workers import ANY_PORT
+
+    password = "not-a-secret"
+    caplog.set_level(logging.DEBUG, "distributed")
+    options = {"n_workers": 1, "processes": False, "protocol": "tcp", "host": "127.0.0.1", "dashboard_address": ANY_PORT}
+    with sl.Cluster(users={"ann": password}) as cluster, sl.connect(**cluster.client_config("ann")) as client:
+        fill(cluster, cluster.create_topic("orders", num_partitions=2).name, ROWS[:10])
+        scan = client.topic("orders").scan(value_format="json")
+        frame = scan.to_dask(2)
+        with Client(**options, local_directory=tmp_path):
+            assert frame["id"].sum().compute() == 45
+
+        assert password.encode() in pickle.dumps(scan)
+        shown = [scan, scan.__reduce__(), scan.__dask_tokenize__(), frame.expr.tree_repr(), dict(frame.dask)]
+        for text in [*map(repr, shown), caplog.text]:
+            assert password not in text
 
 
 @pytest.mark.long
