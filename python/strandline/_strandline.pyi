@@ -1078,6 +1078,7 @@ class _Connected:
         groups: bool = True,
         schemas: bool = True,
         acls: bool = False,
+        skip_deleted: bool = False,
     ) -> Mirror:
         """Define a mirror: a live copy of another cluster's topics that preserves offsets.
 
@@ -1098,6 +1099,8 @@ class _Connected:
             Whether to copy the `_schemas` topic, which preserves schema ids.
         acls : bool, default False
             Whether to copy all ACLs and quotas.
+        skip_deleted : bool, default False
+            Whether to resume after records that the source deleted before they were copied, instead of failing.
 
         Returns
         -------
@@ -7905,6 +7908,7 @@ class NativeMirror:
         start: object,
         config: dict[str, Any] | None,
         parts: tuple[bool, bool, bool],
+        skip_deleted: bool,
     ) -> Self: ...
     def begin(self, is_once: bool) -> None:
         """Create the topics, and copy in the background."""

@@ -173,6 +173,7 @@ class _MirrorOptions(NamedTuple):
     start: Any
     config: dict[str, Any] | None
     metadata: _CopiedMetadata
+    skip_deleted: bool
 
 
 class Mirror(BaseJob[MirrorStatus]):
@@ -200,6 +201,8 @@ class Mirror(BaseJob[MirrorStatus]):
         Whether to copy the `_schemas` topic, which preserves schema ids.
     acls : bool, default False
         Whether to copy all ACLs and quotas.
+    skip_deleted : bool, default False
+        Whether to resume after records that the source deleted before they were copied, instead of failing.
     """
 
     __module__ = "strandline"
@@ -216,6 +219,7 @@ class Mirror(BaseJob[MirrorStatus]):
         groups: bool = True,
         schemas: bool = True,
         acls: bool = False,
+        skip_deleted: bool = False,
     ) -> None:
         """Create the mirror without sending a request."""
         if not (isinstance(source, str) or hasattr(source, "_source")):
@@ -229,7 +233,7 @@ class Mirror(BaseJob[MirrorStatus]):
         self._source = source
         self._address = source if isinstance(source, str) else source.bootstrap_servers
         self._topics = None if topics is None else convert.topics("topics", topics)
-        self._options = _MirrorOptions(start, overrides, _CopiedMetadata(groups, schemas, acls))
+        self._options = _MirrorOptions(start, overrides, _CopiedMetadata(groups, schemas, acls), skip_deleted)
 
     @property
     def name(self) -> str:
@@ -247,14 +251,15 @@ class Mirror(BaseJob[MirrorStatus]):
         return _Runner(self, until)
 
     def _native(self) -> NativeMirror:
-        start, config, metadata = self._options
+        start, config, metadata, skip_deleted = self._options
         if isinstance(start, timedelta) or (isinstance(start, str) and re.fullmatch(r"[\d.]+ ?[a-z]+", start)):
             started_at = time.time() - convert.duration("start", start)
             start = round(started_at * 1000)
 
         with ExitStack() as stack:
             source = stack.enter_context(connect(self._source)) if isinstance(self._source, str) else self._source
-            return NativeMirror((_handle(source), _handle(self._target)), self._topics, start, config, metadata)
+            clusters = (_handle(source), _handle(self._target))
+            return NativeMirror(clusters, self._topics, start, config, metadata, skip_deleted)
 
     def run(self, until: Literal["latest", "end"] | None = None) -> MirrorStatus:
         """Copy until Ctrl-C, or until every topic is writable. Topic failures are logged and do not stop other topics.

@@ -16,7 +16,9 @@ use strandline_common::ids::Offset;
 use strandline_config::ConfigScope;
 use strandline_metrics::table::MetricType;
 use strandline_metrics::text::write_metric;
-use strandline_mirror::{MirrorError, MirrorSummary, Options, Run, Start, Status, TopicStatus, failover};
+use strandline_mirror::{
+    DeletedRecordPolicy, MirrorError, MirrorSummary, Options, Run, Start, Status, TopicStatus, failover,
+};
 use strandline_network::NetworkClient;
 use strandline_scan::scan::ScanBound;
 
@@ -96,6 +98,9 @@ struct Source {
     /// Also copy ACLs and quotas
     #[arg(long)]
     acls: bool,
+    /// Resume after records that the source deleted before they were copied, instead of failing the topic
+    #[arg(long)]
+    skip_deleted: bool,
 }
 
 impl Mirror {
@@ -112,6 +117,11 @@ impl Mirror {
                     copies_groups: !source.no_groups,
                     copies_schemas: !source.no_schemas,
                     copies_acls: source.acls,
+                    deleted_records: if source.skip_deleted {
+                        DeletedRecordPolicy::Skip
+                    } else {
+                        DeletedRecordPolicy::Fail
+                    },
                 };
                 Ok(strandline_mirror::Mirror::new(network(&connect, &connector)?, target.clone(), options))
             };

@@ -404,7 +404,7 @@ impl Run {
         if !out_of_range.is_empty() {
             let ranges = requests::ranges(source, &out_of_range).await;
             self.handle_responses(Side::Source, &out_of_range, ranges, |copy, ticket, range| {
-                copy.out_of_range(&ticket.id, range.start, range.end, clock.now());
+                copy.out_of_range(&ticket.id, range.start..range.end, self.mirror.options.deleted_records, clock.now());
                 // If the position has not changed, back off before fetching it again.
                 if copy.fetch_offset() == Some(ticket.offset) { Err(ErrorCode::OFFSET_OUT_OF_RANGE) } else { Ok(()) }
             });

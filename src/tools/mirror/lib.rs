@@ -51,6 +51,7 @@ use strandline_connection::ClientError;
 use strandline_network::NetworkClient;
 
 pub use failover::failover;
+pub use partition_copy::DeletedRecordPolicy;
 pub use promote::PromotionResult;
 pub use run::Run;
 pub use summary::MirrorSummary;
@@ -87,6 +88,8 @@ pub struct Options {
     pub copies_schemas: bool,
     /// Whether ACLs and quotas are copied.
     pub copies_acls: bool,
+    /// What happens if the source has deleted records before they were copied.
+    pub deleted_records: DeletedRecordPolicy,
 }
 
 impl Options {

@@ -7,6 +7,7 @@
 //! Fetches run ahead of appends, up to a limit. Whenever the target's state is uncertain, the copy restarts at the
 //! first step. After each leader epoch change on the source, it repeats the second step.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +25,15 @@ const BACKOFF: Duration = Duration::from_millis(100);
 
 /// A partition's leader and its epoch.
 pub(super) type Leader = (NodeId, LeaderEpoch);
+
+/// What a copy does if the source has deleted records before they were copied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DeletedRecordPolicy {
+    /// The topic fails, and its copy ends before the missing records.
+    Fail,
+    /// The copy resumes after the missing records.
+    Skip,
+}
 
 /// The topic-level properties that a partition copy needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,6 +90,10 @@ pub(super) struct PartitionCopy {
     pub(super) spec: TopicSpec,
     /// The source's log start, or a later start that the user chose.
     wanted_start: Offset,
+    /// The offset up to which records may be missing from the copy: its start, or the end of an accepted gap.
+    skippable_end: Offset,
+    /// The offset at which the source lacked the next records, before the target's end offset was queried again.
+    suspected_gap: Option<Offset>,
     position: Option<Position>,
     /// The target leader that is handling the current append, or that acknowledged the last one.
     target_leader: Option<Leader>,
@@ -93,8 +107,6 @@ pub(super) struct PartitionCopy {
     pub(super) copied_to: Option<Offset>,
     pub(super) source_ends: Option<SourceEnds>,
     pub(super) failure: Option<String>,
-    /// Describes the first records that the source deleted before they were copied. The copy continues after them.
-    pub(super) loss: Option<String>,
 }
 
 impl PartitionCopy {
@@ -103,6 +115,8 @@ impl PartitionCopy {
         PartitionCopy {
             spec,
             wanted_start: start,
+            skippable_end: start,
+            suspected_gap: None,
             position: None,
             target_leader: None,
             is_appending: false,
@@ -112,7 +126,6 @@ impl PartitionCopy {
             copied_to: None,
             source_ends: None,
             failure: None,
-            loss: None,
         }
     }
 
@@ -220,13 +233,14 @@ impl PartitionCopy {
             is_replicated: false,
         });
 
-        if self.wanted_start > end {
-            self.jump_to(self.wanted_start);
+        if self.skippable_end > end {
+            self.jump_to(self.skippable_end);
         }
     }
 
     fn jump_to(&mut self, start: Offset) {
         self.wanted_start = start;
+        self.skippable_end = start;
         if let Some(position) = &mut self.position {
             position.fetch_offset = start;
             position.jump_offset = Some(start);
@@ -278,31 +292,64 @@ impl PartitionCopy {
     }
 
     /// Handles OFFSET_OUT_OF_RANGE from a fetch, given the source's log start and end offsets.
-    pub(super) fn out_of_range(&mut self, id: &TopicPartition, start: Offset, end: Offset, now: Timestamp) {
+    pub(super) fn out_of_range(
+        &mut self,
+        id: &TopicPartition,
+        source_range: Range<Offset>,
+        policy: DeletedRecordPolicy,
+        now: Timestamp,
+    ) {
         let Some(position) = &self.position else { return };
+        let Range { start, end } = source_range;
         let next = position.fetch_offset;
-        // A new copy starts at the source's log start, wherever that is.
-        let has_started = next > 0 && position.jump_offset.is_none();
 
         if end < next && next > position.target_end {
             // Either the user-requested start offset does not exist, or the source lost records that were only fetched.
             self.wanted_start = self.wanted_start.min(end);
+            self.skippable_end = self.skippable_end.min(end);
             self.restart();
         } else if end < next {
             self.on_records_lost(id, end);
         } else if start > next {
-            if has_started {
-                let message = format!(
-                    "the source has deleted {id} from offset {next} to {start} before it was copied, so the copy \
-                     resumes after those records: run the mirror more often, or raise the source's retention"
-                );
-                tracing::error!("{message}");
-                self.loss.get_or_insert(message);
-            }
-            // The copy restarts at the source's log start, so it keeps no older keys that could have missed tombstones.
-            self.synced_at = now;
-            self.jump_to(start);
+            self.on_records_deleted(id, next..start, policy, now);
         }
+    }
+
+    /// Handles a source log that starts after the fetch offset.
+    fn on_records_deleted(
+        &mut self,
+        id: &TopicPartition,
+        missing: Range<Offset>,
+        policy: DeletedRecordPolicy,
+        now: Timestamp,
+    ) {
+        // A new copy starts at the source's log start, wherever that is.
+        let is_new = self.source_ends.is_none() && missing.start <= self.skippable_end;
+        if !is_new {
+            // The fetched records exist nowhere else, so append them first. The next fetch returns here.
+            if self.is_appending || self.buffered() > 0 {
+                return;
+            }
+            // A concurrent mirror may have copied the missing records, so query the target's end offset again.
+            if self.suspected_gap.replace(missing.start) != Some(missing.start) {
+                return self.restart();
+            }
+
+            let Range { start, end } = missing;
+            let problem = format!("the source has deleted {id} from offset {start} to {end} before it was copied");
+            if policy == DeletedRecordPolicy::Fail {
+                self.failure = Some(format!(
+                    "{problem}: to accept the loss and resume at the source's oldest record, run the mirror once with \
+                     --skip-deleted, or skip_deleted=True in Python"
+                ));
+                return;
+            }
+            tracing::warn!("{problem}: resuming after those records");
+        }
+
+        // The copy restarts at the source's log start, so it keeps no older keys that could have missed tombstones.
+        self.synced_at = now;
+        self.jump_to(missing.end);
     }
 
     /// Handles the response to a fetch that was sent at time `sent_at`.

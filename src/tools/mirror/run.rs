@@ -248,15 +248,14 @@ impl Run {
     /// Copies until all topics are stopped. If `is_once` is set, returns after one complete round.
     ///
     /// # Errors
-    /// Reports the failed topics and the skipped records if `is_once` is set, or the failed topics if none of the
-    /// target's topics mirror this source.
+    /// Reports the failed topics if `is_once` is set, or if none of the target's topics mirror this source.
     pub fn run(&self, is_once: bool) -> BoxFuture<'_, Result<(), MirrorError>> {
         Box::pin(async move {
             let rounds = async {
                 let mut groups = Groups::new();
                 loop {
                     match self.sync_round(&mut groups).await {
-                        Ok(()) if is_once => return self.check_complete(),
+                        Ok(()) if is_once => return self.status().check(),
                         Ok(()) => {
                             self.progress.lock().last_round_at = self.mirror.clock().now();
                             self.mirror.clock().sleep(ROUND_INTERVAL).await;
@@ -271,22 +270,11 @@ impl Run {
             tokio::select! {
                 never = self.copy(CopyMode::Append) => match never {},
                 ended = self.survey_until_stopped() => {
-                    ended.and_then(|()| if is_once { self.check_complete() } else { Ok(()) })
+                    ended.and_then(|()| if is_once { self.status().check() } else { Ok(()) })
                 }
                 checked = rounds => checked,
             }
         })
-    }
-
-    /// Fails if a topic has failed, or if the source has deleted records before they were copied.
-    fn check_complete(&self) -> Result<(), MirrorError> {
-        self.status().check()?;
-
-        let progress = self.progress.lock();
-        let losses =
-            progress.partition_copies.iter().filter_map(|(id, copy)| Some((id.topic.clone(), copy.loss.clone()?)));
-        let losses: BTreeMap<_, _> = losses.collect();
-        if losses.is_empty() { Ok(()) } else { Err(MirrorError::Topics(losses)) }
     }
 
     async fn back_off_after(&self, error: &MirrorError) {

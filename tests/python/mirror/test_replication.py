@@ -13,7 +13,7 @@ import strandline as sl
 from support.backups import TIERED, run, settings, tier
 from support.waiting import until
 
-from .helpers import assert_equal, failure, ranges, send, values
+from .helpers import assert_equal, committed, failure, ranges, send, values
 
 
 def test_markers_and_aborted_records_become_gaps(old: sl.Cluster, new: sl.Cluster) -> None:
@@ -139,6 +139,65 @@ def test_all_replicas_adopt_source_log_start_inside_a_batch(tmp_path: Path) -> N
     run("verify", tmp_path / "copy")
 
 
+@pytest.mark.parametrize("interface", ["python", "command line"])
+def test_continuous_mirror_stops_before_deleted_records(old: sl.Cluster, new: sl.Cluster, interface: str) -> None:
+    send(old, "orders", "ab")
+    send(old, "clicks", "a")
+    old.admin().alter_offsets("billing", {("orders", 0): 1})
+    new.mirror(old).run(until="latest")
+    send(old, "orders", "cde")
+    send(old, "clicks", "b")
+    old.admin().delete_records({("orders", 0): 4})
+    old.admin().alter_offsets("billing", {("orders", 0): 5, ("clicks", 0): 2})
+
+    with new.mirror(old).start() as live:
+        until("the topic fails", lambda: "orders" in live.status().failures)
+        until("the other topic's offsets are copied", lambda: committed(new, "billing", "clicks") == 2)
+    assert values(new, "orders") == [(0, b"a"), (1, b"b")]
+    assert committed(new, "billing") == 1
+    assert "--skip-deleted, or skip_deleted=True" in failure(new.mirror(old), "orders")
+    with pytest.raises(sl.MirrorError, match="has deleted orders-0 from offset 2 to 4"):
+        new.mirror(old).promote()
+
+    if interface == "python":
+        new.mirror(old, skip_deleted=True).run(until="latest")
+    else:
+        clusters = ("--source", old.bootstrap_servers, "-b", new.bootstrap_servers)
+        run("mirror", "run", *clusters, "--until", "latest", "--skip-deleted")
+    send(old, "orders", "f")
+    new.mirror(old).run(until="latest")
+    assert_equal(new, old)
+
+
+def test_mirror_of_an_empty_topic_stops_before_deleted_records(old: sl.Cluster, new: sl.Cluster) -> None:
+    old.create_topic("orders")
+    old.admin().alter_offsets("billing", {("orders", 0): 0})
+    with new.mirror(old).start() as live:
+        until("a round is complete", lambda: committed(new, "billing") == 0)
+        held = old.brokers[0].hold_requests("Fetch", times=1)
+        held.wait(60)
+        send(old, "orders", "ab")
+        old.admin().delete_records({("orders", 0): 1})
+        held.end()
+        until("the topic fails", lambda: "from offset 0 to 1" in live.status().failures.get("orders", ""))
+    assert ranges(new, "orders") == ([0], [0])
+
+
+def test_mirror_accepts_deleted_records_that_another_mirror_has_copied(old: sl.Cluster, new: sl.Cluster) -> None:
+    send(old, "orders", "a")
+    with new.mirror(old).start() as live:
+        until("the record is copied", lambda: live.status().written == 1)
+        held = old.brokers[0].hold_requests("Fetch", times=1)
+        held.wait(60)
+        send(old, "orders", "bc")
+        run("mirror", "run", "--source", old.bootstrap_servers, "-b", new.bootstrap_servers, "--until", "latest")
+        old.admin().delete_records({("orders", 0): 3})
+        held.end()
+        send(old, "orders", "d")
+        until("the mirror continues", lambda: ranges(new, "orders") == ([3], [4]))
+        assert not live.status().failures
+
+
 def test_tiered_mirror_resumes_when_source_log_start_passes_its_end(
     old: sl.Cluster, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -151,6 +210,7 @@ def test_tiered_mirror_resumes_when_source_log_start_passes_its_end(
         old.admin().delete_records({("orders", 0): 4})
         with pytest.raises(sl.errors.MirrorError, match="has deleted orders-0 from offset 2 to 4"):
             mirror.run(until="latest")
+        new.mirror(old, config=TIERED, skip_deleted=True).run(until="latest")
         until("it warns", lambda: "has deleted orders-0 from offset 2 to 4" in caplog.text)
         tier(new)
         assert new.topic("orders").remote_size

@@ -23,6 +23,8 @@ macro_rules! creates_jobs {
             ///     Whether to copy the `_schemas` topic, which preserves schema ids.
             /// acls : bool, default False
             ///     Whether to copy all ACLs and quotas.
+            /// skip_deleted : bool, default False
+            ///     Whether to resume after records that the source deleted before they were copied, instead of failing.
             ///
             /// Returns
             /// -------
@@ -39,7 +41,7 @@ macro_rules! creates_jobs {
             #[pyo3(
                 signature = (source, **options),
                 text_signature = "($self, source, *, topics=None, start='earliest', config=None, groups=True, \
-                                  schemas=True, acls=False)"
+                                  schemas=True, acls=False, skip_deleted=False)"
             )]
             fn mirror<'py>(
                 slf: &Bound<'py, Self>,

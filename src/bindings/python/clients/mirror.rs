@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use strandline_admin::Admin;
 use strandline_config::ConfigScope;
-use strandline_mirror::{Mirror, MirrorError, Options, Run, Start, Status, failover};
+use strandline_mirror::{DeletedRecordPolicy, Mirror, MirrorError, Options, Run, Start, Status, failover};
 use strandline_network::NetworkClient;
 use strandline_python_names as names;
 use strandline_python_runtime::{self as runtime, convert, errors};
@@ -56,6 +56,7 @@ impl NativeMirror {
         start: &Bound<'_, PyAny>,
         config: Option<&Bound<'_, PyDict>>,
         parts: (bool, bool, bool),
+        skip_deleted: bool,
     ) -> PyResult<NativeMirror> {
         let start = match start.extract::<String>().as_deref() {
             Ok("earliest") => Start::Earliest,
@@ -64,7 +65,8 @@ impl NativeMirror {
         };
         let config = convert::configs(config, None)?.into_iter().collect();
         let (copies_groups, copies_schemas, copies_acls) = parts;
-        let options = Options { topics, start, config, copies_groups, copies_schemas, copies_acls };
+        let deleted_records = if skip_deleted { DeletedRecordPolicy::Skip } else { DeletedRecordPolicy::Fail };
+        let options = Options { topics, start, config, copies_groups, copies_schemas, copies_acls, deleted_records };
         let mirror = Mirror::new(network(py, &clusters.0)?, network(py, &clusters.1)?, options);
         Ok(NativeMirror { mirror, running: Mutex::default() })
     }
