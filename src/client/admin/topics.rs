@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Offset, TopicPartition, Uuid};
+use strandline_common::random;
 use strandline_network::MetadataRequestScope;
 use strandline_network::metadata::CachedTopicMetadata;
 use strandline_protocol::messages::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
@@ -96,9 +97,14 @@ impl Admin {
         validate_only: bool,
     ) -> Result<PerItemResults<String, CreatedTopic>> {
         let creatable = topics.iter().map(creatable_topic).collect();
-        let request = CreateTopicsRequest { topics: creatable, timeout_ms: self.timeout_ms(), validate_only };
-        // Retry only if the request missed the controller. Repeating it after other errors could fail the topics that
-        // were just created.
+        let request = CreateTopicsRequest {
+            topics: creatable,
+            timeout_ms: self.timeout_ms(),
+            validate_only,
+            retry_token: random::value(),
+        };
+        // Retry only if the request missed the controller. Apache Kafka ignores the token, so repeating the request
+        // after other errors could fail the topics that were just created.
         let is_not_controller = |code: &ErrorCode| *code == ErrorCode::NOT_CONTROLLER;
         let response = self
             .call_until(&request, |response| {

@@ -114,7 +114,7 @@ def test_a_leader_with_a_slow_disk_hands_over_every_record_once(
         with producing(cluster), hardware.fault("slow", cluster.broker(leader).pid):
             # Its metadata log makes the broker wait for an fsync. If it is also the controller, it resigns, and the
             # client repeats a request that may have succeeded.
-            cluster.create_topic("returns", exist_ok=True)
+            cluster.create_topic("returns")
             cluster.wait_leader("orders", not_in={leader})
 
 

@@ -5,6 +5,7 @@
 //!
 //! Rules
 //!   duplicates           INVALID_REQUEST for a name that is listed more than once
+//!   retries              a topic that was created with the request's `retry_token` is reported as created
 //!   validate only        the same response, and nothing is created
 //!   quota                while the client exceeds `controller_mutation_rate`, each topic gets
 //!                        THROTTLING_QUOTA_EXCEEDED. Before version 6, the connection is muted afterwards instead
@@ -12,6 +13,7 @@
 //!                        another topic requires a permission on that topic (`config_references`)
 
 use std::collections::BTreeMap;
+use std::num::NonZeroI64;
 
 use strandline_config::{ConfigOwner, ConfigValues};
 use strandline_metadata::ApiError;
@@ -51,7 +53,7 @@ pub(super) async fn handle(
         if !counts.contains_key(&topic.name) {
             continue;
         }
-        match new_topic(context, &topic) {
+        match new_topic(context, &topic, NonZeroI64::new(request.retry_token)) {
             Ok(new_topic) => accepted.push(new_topic),
             Err(error) => results.push(error_result(topic.name, error)),
         }
@@ -96,7 +98,11 @@ pub(super) async fn handle(
     Ok(ApiHandlerOutcome::Reply(CreateTopicsResponse { topics: results, ..Default::default() }))
 }
 
-fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateTopic, ApiError> {
+fn new_topic(
+    context: &RequestContext,
+    topic: &CreatableTopic,
+    retry_token: Option<NonZeroI64>,
+) -> Result<CreateTopic, ApiError> {
     let mut assignments = BTreeMap::new();
     for assignment in &topic.assignments {
         if assignments.insert(assignment.partition_index, assignment.broker_ids.clone()).is_some() {
@@ -121,6 +127,7 @@ fn new_topic(context: &RequestContext, topic: &CreatableTopic) -> Result<CreateT
         replication_factor: topic.replication_factor,
         assignments,
         configs,
+        retry_token,
     })
 }
 

@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 use strandline_common::ids::{NodeId, Uuid};
 use strandline_config::broker as key;
 use strandline_log::{StorageError, ownership};
-use strandline_metadata::image::ResourceConfigMap;
+use strandline_metadata::image::{ResourceConfigMap, TopicImage};
 use strandline_metadata::plan::{self, CreateTopic};
 use strandline_metadata::topic_name::{INTERNAL_TOPICS, METADATA_TOPIC};
 use strandline_metadata::{ApiError, MetadataImage, MetadataRecord};
@@ -66,6 +66,9 @@ impl ClusterMetadata {
 
                 if let Some(internal) = InternalTopic::find_by_name(&new_topic.name) {
                     internal.fill_defaults(&mut new_topic, &values, registered_brokers(image));
+                }
+                if let Some(topic) = image.topic(&new_topic.name).filter(|topic| new_topic.has_created(topic)) {
+                    return Ok(CreatedTopic::from_image(topic, new_topic.configs));
                 }
                 let records = plan::create_topic(image, &new_topic, &values)?;
 
@@ -278,6 +281,16 @@ impl ControllerChannel {
 }
 
 impl CreatedTopic {
+    fn from_image(topic: &TopicImage, configs: ResourceConfigMap) -> CreatedTopic {
+        let replica_count = topic.partitions.first().map_or(0, |partition| partition.replicas.len());
+        CreatedTopic {
+            id: topic.id,
+            partitions: i32::try_from(topic.partitions.len()).unwrap_or(i32::MAX),
+            replication_factor: i16::try_from(replica_count).unwrap_or(i16::MAX),
+            configs,
+        }
+    }
+
     /// Summarizes a new topic from its metadata records. With `validate_only`, the id is zero.
     fn from_records(records: &[MetadataRecord], configs: ResourceConfigMap, validate_only: bool) -> CreatedTopic {
         let mut created = CreatedTopic { id: Uuid::ZERO, partitions: 0, replication_factor: 0, configs };

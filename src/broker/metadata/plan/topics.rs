@@ -3,6 +3,7 @@
 //! Error messages for common mistakes start with Apache Kafka's wording, because applications match on it.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroI64;
 use std::sync::Arc;
 
 use strandline_common::ids::{NodeId, Uuid};
@@ -18,6 +19,8 @@ use crate::topic_name;
 
 /// The maximum number of partitions to create for one topic at a time. The value is Apache Kafka's per-request limit.
 const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
+/// The position in a topic's id of the low bytes of its [`CreateTopic::retry_token`].
+const RETRY_TOKEN_AT: usize = 9;
 
 /// A request to create a topic.
 #[derive(Debug, Clone, Default)]
@@ -32,9 +35,24 @@ pub struct CreateTopic {
     pub assignments: BTreeMap<i32, Vec<NodeId>>,
     /// The topic's explicit configs.
     pub configs: ResourceConfigMap,
+    /// Identifies the retries of a client's request. It becomes the end of the topic's id, so that any later controller
+    /// recognizes it. The other 66 bits are random, so a client cannot choose the id of another topic.
+    pub retry_token: Option<NonZeroI64>,
 }
 
 impl CreateTopic {
+    /// Returns whether an earlier attempt of this request has created `topic`.
+    pub fn has_created(&self, topic: &TopicImage) -> bool {
+        self.retry_token.is_some() && self.with_retry_token(topic.id) == topic.id
+    }
+
+    fn with_retry_token(&self, mut id: Uuid) -> Uuid {
+        if let Some(token) = self.retry_token {
+            id.0[RETRY_TOKEN_AT..].copy_from_slice(&token.get().to_be_bytes()[1..]);
+        }
+        id
+    }
+
     /// Builds the request for an auto-created topic. Uses the broker's `num.partitions` and
     /// `default.replication.factor` if they are set, and otherwise the controller's.
     pub fn auto_created(name: &str, broker: &ConfigValues) -> CreateTopic {
@@ -90,7 +108,7 @@ pub fn create_topic(image: &MetadataImage, request: &CreateTopic, broker: &Arc<C
         configs::check_schema_validation(image, None, &values)?;
     }
 
-    let id = Uuid::random();
+    let id = request.with_retry_token(Uuid::random());
     let name = Str::from(request.name.as_str());
     let mut records = vec![MetadataRecord::Topic(TopicRecord { name, topic_id: id })];
     let config =

@@ -21,6 +21,9 @@ message! {
         timeout_ms: i32 = 60000,
         /// Whether to validate the request without applying it.
         validate_only: bool,
+        /// Strandline extension: a random number that the client repeats in its retries, or 0. A topic that an earlier
+        /// attempt has created is then reported as created.
+        retry_token: i64 [5+] tag 10000 ignorable,
     }
 
     /// One topic to create.
