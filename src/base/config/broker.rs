@@ -424,7 +424,7 @@ keys! {
     /// Whether a slow broker is taken out of the write path within seconds, if enough healthy replicas remain, and
     /// whether librdkafka clients are disconnected to make them stop waiting for a silent broker.
     SLOW_BROKER_DETECTION_ENABLE: Bool = "slow.broker.detection.enable", (true), Any, Medium, Honoured;
-    /// How long a follower can lag before it is removed from the in-sync replicas. If this key is not set, a follower
+    /// How long a follower can lag before it is removed from the in-sync replicas. With the default value, a follower
     /// that delays writes is removed sooner (see `slow.broker.detection.enable`).
     REPLICA_LAG_TIME_MAX_MS: Ms = "replica.lag.time.max.ms", (30 * SECOND), Any, High, Honoured;
     /// Maximum bytes per partition in a follower fetch.
@@ -466,10 +466,11 @@ keys! {
     REPLICATION_QUOTA_WINDOW_SIZE_SECONDS: Int = "replication.quota.window.size.seconds", (1), AtLeast(1), Low, Honoured;
     /// Socket receive buffer size for replication.
     REPLICA_SOCKET_RECEIVE_BUFFER_BYTES: Bytes = "replica.socket.receive.buffer.bytes", (64 * KIB), Any, High, RECEIVE_BUFFERS;
-    /// How often a broker sends a heartbeat to the controller. Defaults to 2000 if `broker.session.timeout.ms` is set.
+    /// How often a broker sends a heartbeat to the controller. Defaults to 2000 if `broker.session.timeout.ms` is
+    /// changed.
     BROKER_HEARTBEAT_INTERVAL_MS: IntMs = "broker.heartbeat.interval.ms", (250), Any, Medium, Honoured;
     /// Time without a heartbeat before a broker is fenced and its partitions fail over. Defaults to 9000 if
-    /// `broker.heartbeat.interval.ms` is set.
+    /// `broker.heartbeat.interval.ms` is changed.
     BROKER_SESSION_TIMEOUT_MS: IntMs = "broker.session.timeout.ms", (2 * SECOND), Any, Medium, Honoured;
     /// How long a broker tries to register with the controller at startup.
     INITIAL_BROKER_REGISTRATION_TIMEOUT_MS: IntMs = "initial.broker.registration.timeout.ms", (60 * SECOND), Any, Medium, Honoured;

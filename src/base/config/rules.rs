@@ -32,15 +32,17 @@ pub(super) fn check(values: &ConfigValues) -> Result<(), ConfigError> {
     }
 }
 
-/// Returns Kafka's default for one timer of the broker's session, if only the other one is set. A value that was chosen
-/// for Kafka's timers could otherwise make the session shorter than the heartbeat interval.
+/// Returns Kafka's default for one timer of the broker's session, if it is unset and the other is customized. A value
+/// that was chosen for Kafka's timers could otherwise make the session shorter than the heartbeat interval.
 pub(super) fn session_timer_defaults(values: &ConfigValues) -> ConfigLayer {
     let interval = broker::BROKER_HEARTBEAT_INTERVAL_MS;
     let timeout = broker::BROKER_SESSION_TIMEOUT_MS;
-    match (values.is_set(interval), values.is_set(timeout)) {
-        (true, false) => ConfigLayer::from([(timeout.name(), Value::Long(9_000))]),
-        (false, true) => ConfigLayer::from([(interval.name(), Value::Long(2_000))]),
-        _ => ConfigLayer::new(),
+    if values.is_customized(interval) && !values.is_set(timeout) {
+        ConfigLayer::from([(timeout.name(), Value::Long(9_000))])
+    } else if values.is_customized(timeout) && !values.is_set(interval) {
+        ConfigLayer::from([(interval.name(), Value::Long(2_000))])
+    } else {
+        ConfigLayer::new()
     }
 }
 

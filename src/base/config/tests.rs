@@ -57,6 +57,8 @@ fn setting_either_session_timer_restores_kafkas_default_for_the_other() {
     assert_eq!(timers(&[]), (250, 2_000));
     assert_eq!(timers(&[("broker.heartbeat.interval.ms", "3000")]), (3_000, 9_000));
     assert_eq!(timers(&[("broker.session.timeout.ms", "30000")]), (2_000, 30_000));
+    assert_eq!(timers(&[("broker.heartbeat.interval.ms", "250")]), timers(&[]));
+    assert_eq!(timers(&[("broker.session.timeout.ms", "2000")]), timers(&[]));
 }
 
 #[test]

@@ -320,6 +320,11 @@ impl ConfigValues {
         self.explicit_value(key.name()).is_some()
     }
 
+    /// Returns whether a key was set to a value other than its default.
+    pub fn is_customized<K: ValueType>(&self, key: Key<K>) -> bool {
+        self.explicit_value(key.name()).is_some_and(|(value, _)| *value != key.def().default_value())
+    }
+
     /// Returns whether a topic key was set explicitly, either on the topic or through one of its broker synonyms.
     pub fn is_set_or_inherited<K: ValueType>(&self, key: Key<K>) -> bool {
         let is_set_on = |broker: &ConfigValues| {

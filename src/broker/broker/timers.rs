@@ -28,10 +28,10 @@ impl BrokerTimers {
         }
     }
 
-    /// Returns the configured timers, or Kafka's if neither is set. They apply to waits that gain nothing from a fast
-    /// failover, and to peers whose timers are unknown.
+    /// Returns the configured timers, or Kafka's if both have their defaults. They apply to waits that gain nothing from
+    /// a fast failover, and to peers whose timers are unknown.
     pub(crate) fn conservative(values: &ConfigValues) -> BrokerTimers {
-        if are_explicit(values) { BrokerTimers::from_config(values) } else { BrokerTimers::KAFKA }
+        if are_customized(values) { BrokerTimers::from_config(values) } else { BrokerTimers::KAFKA }
     }
 
     /// Returns the session timeout for this broker to register, or 0 if one late heartbeat could end the session.
@@ -64,16 +64,16 @@ impl BrokerTimers {
 }
 
 /// Returns the session timeout that a controller with the configuration `values` applies to a broker. The controller's
-/// explicit setting takes precedence over the broker's registered timeout, which is 0 if there is none.
+/// customized timers take precedence over the broker's registered timeout, which is 0 if there is none.
 pub(crate) fn session_timeout_for(values: &ConfigValues, registered_ms: i32) -> Duration {
     match u64::try_from(registered_ms) {
-        Ok(millis @ 1..) if !are_explicit(values) => Duration::from_millis(millis),
+        Ok(millis @ 1..) if !are_customized(values) => Duration::from_millis(millis),
         _ => BrokerTimers::conservative(values).session_timeout,
     }
 }
 
-fn are_explicit(values: &ConfigValues) -> bool {
-    values.is_set(key::BROKER_HEARTBEAT_INTERVAL_MS) || values.is_set(key::BROKER_SESSION_TIMEOUT_MS)
+fn are_customized(values: &ConfigValues) -> bool {
+    values.is_customized(key::BROKER_HEARTBEAT_INTERVAL_MS) || values.is_customized(key::BROKER_SESSION_TIMEOUT_MS)
 }
 
 #[cfg(test)]
@@ -90,6 +90,8 @@ mod tests {
         assert_eq!(timeout_ms(&[], 0), 9_000);
         assert_eq!(timeout_ms(&[("broker.session.timeout.ms", "30000")], 2_000), 30_000);
         assert_eq!(timeout_ms(&[("broker.heartbeat.interval.ms", "500")], 2_000), 9_000);
+        assert_eq!(timeout_ms(&[("broker.session.timeout.ms", "2000")], 30_000), 30_000);
+        assert_eq!(timeout_ms(&[("broker.heartbeat.interval.ms", "250")], 2_000), 2_000);
     }
 
     #[test]

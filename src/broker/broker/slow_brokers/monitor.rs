@@ -24,12 +24,12 @@ pub(crate) async fn run(partitions: Arc<LocalPartitions>, lifecycle: Arc<BrokerL
     if !values.get(key::SLOW_BROKER_DETECTION_ENABLE) {
         return;
     }
-    // If the operator has set `replica.lag.time.max.ms`, that setting alone decides when a follower leaves the ISR.
-    let has_explicit_lag = values.is_set(key::REPLICA_LAG_TIME_MAX_MS);
+    // If the operator has changed `replica.lag.time.max.ms`, it alone decides when a follower leaves the ISR.
+    let has_custom_lag = values.is_customized(key::REPLICA_LAG_TIME_MAX_MS);
 
     let mut stalled_checks = 0u32;
     while next_check(&partitions).await.is_some() {
-        if !has_explicit_lag {
+        if !has_custom_lag {
             replicas.evict_slow_followers(node.socket_clock.monotonic());
         }
 

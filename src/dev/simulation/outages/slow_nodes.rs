@@ -122,7 +122,7 @@ fn a_follower_on_probation_rejoins_when_the_isr_needs_it() {
 #[test]
 fn explicit_settings_keep_a_slow_follower_in_the_isr() {
     let configs: [NodeConfig; 2] =
-        [&[("replica.lag.time.max.ms", "30000")], &[("slow.broker.detection.enable", "false")]];
+        [&[("replica.lag.time.max.ms", "60000")], &[("slow.broker.detection.enable", "false")]];
     for config in configs {
         simulate(async {
             let (cluster, leader) = start(&REPLICAS, config).await;
