@@ -2,6 +2,7 @@
 //!
 //! The whole file is checked before the first record is sent, so that an error in it leaves the topic unchanged.
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek};
 use std::path::{Path, PathBuf};
@@ -122,56 +123,83 @@ type Declaration = Option<Arc<DeclaredSchema>>;
 
 impl Load {
     pub(super) fn run(self) -> Result<(), Failure> {
-        let name = self.file.display().to_string();
         let declared = self.schema.read()?;
-        let file_error = |error: String| Failure::Message(format!("{name}: {error}"));
         let status = &StatusLine::start();
 
-        let handle = open(&self.file).map_err(|error| file_error(error.to_string()))?;
-        let mut file = InputFile::new(handle.try_clone()?).map_err(|error| file_error(error.0))?;
-        let format = self.detect_format(file.inner_name())?;
-
-        // The whole file is read and checked before it is read again for sending, so an invalid file sends nothing.
-        match format {
+        let handle = open(&self.file).map_err(|error| self.file_error(error))?;
+        let file = InputFile::new(handle.try_clone()?).map_err(|error| self.file_error(error.0))?;
+        match self.detect_format(file.inner_name())? {
             Format::Parquet if file.is_packed() => {
-                Err(file_error("it is a compressed Parquet file: decompress it first".to_owned()))
+                Err(self.file_error("it is a compressed Parquet file: decompress it first"))
             }
-            Format::Parquet | Format::Arrow => {
-                let file = file.into_file()?;
-                let read = || {
-                    let file = file.try_clone().map_err(|error| error.to_string())?;
-                    if format == Format::Parquet {
-                        parquet::read(file)
-                    } else {
-                        read_arrow(file).map_err(|error| error.to_string())
-                    }
-                };
-                let rows = count_rows(with_progress(read().map_err(file_error)?, status, "checked"));
-                let rows = rows.map_err(|error| file_error(error.to_string()))?;
-
-                let table = || self.prepare_table(with_index(read().map_err(file_error)?, rows));
-                if declared.is_some() {
-                    self.check_rows(table()?, &declared, status)?;
-                }
-                let oldest = self.oldest_timestamp(table, status)?;
-                self.send(table()?, rows as u64, declared, oldest, status)
+            Format::Parquet => self.load_table(&file.into_file()?, parquet::read, declared, status),
+            Format::Arrow => {
+                let read = |file| read_arrow(file).map_err(|error| error.to_string());
+                self.load_table(&file.into_file()?, read, declared, status)
             }
-            Format::Jsonl => {
-                let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
-                let drops_key = false;
-                let rows = count_rows(lines::records(Box::new(source), None, drops_key));
-                let rows = rows.map_err(|error| file_error(arrow_error_message(&error)))?;
-                self.send_text(&mut file, None, rows as u64, declared, status)
-            }
-            Format::Csv => {
-                let options = self.csv_options(&declared)?;
-                let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
-                let csv = Csv::inspect(Box::new(source), &options).map_err(|error| file_error(error.0))?;
-                status.clear();
-                csv.notices.iter().for_each(|notice| eprintln!("strandline: {name}: {notice}"));
-                self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)
-            }
+            Format::Jsonl => self.load_json(file, handle, declared, status),
+            Format::Csv => self.load_csv(file, handle, declared, status),
         }
+    }
+
+    fn file_error(&self, problem: impl Display) -> Failure {
+        Failure::Message(format!("{}: {problem}", self.file.display()))
+    }
+
+    /// Checks and sends an Arrow or Parquet file, which `open_reader` reads from its start.
+    fn load_table(
+        &self,
+        file: &File,
+        open_reader: fn(File) -> Result<Box<dyn RecordBatchReader>, String>,
+        declared: Declaration,
+        status: &StatusLine,
+    ) -> Result<(), Failure> {
+        let read = || {
+            let file = file.try_clone().map_err(|error| self.file_error(error))?;
+            open_reader(file).map_err(|error| self.file_error(error))
+        };
+        let row_count =
+            count_rows(with_progress(read()?, status, "checked")).map_err(|error| self.file_error(error))?;
+
+        let table = || self.prepare_table(with_index(read()?, row_count));
+        if declared.is_some() {
+            self.check_rows(table()?, &declared, status)?;
+        }
+        let oldest = self.oldest_timestamp(table, status)?;
+        self.send(table()?, row_count as u64, declared, oldest, status)
+    }
+
+    /// Checks and sends a JSON file. The position of `handle` shows the progress of the check.
+    fn load_json(
+        &self,
+        mut file: InputFile,
+        handle: File,
+        declared: Declaration,
+        status: &StatusLine,
+    ) -> Result<(), Failure> {
+        let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
+        let drops_key = false;
+        let row_count = count_rows(lines::records(Box::new(source), None, drops_key))
+            .map_err(|error| self.file_error(arrow_error_message(&error)))?;
+
+        self.send_text(&mut file, None, row_count as u64, declared, status)
+    }
+
+    /// Checks and sends a CSV file. The position of `handle` shows the progress of the check.
+    fn load_csv(
+        &self,
+        mut file: InputFile,
+        handle: File,
+        declared: Declaration,
+        status: &StatusLine,
+    ) -> Result<(), Failure> {
+        let options = self.csv_options(&declared)?;
+        let source = ProgressReader { source: self.open_as_utf8(&mut file)?, file: handle, status };
+        let csv = Csv::inspect(Box::new(source), &options).map_err(|error| self.file_error(error.0))?;
+
+        status.clear();
+        csv.notices.iter().for_each(|notice| eprintln!("strandline: {}: {notice}", self.file.display()));
+        self.send_text(&mut file, Some(&csv), csv.record_count(), declared, status)
     }
 
     fn csv_options(&self, declared: &Declaration) -> Result<CsvOptions, Failure> {
@@ -200,9 +228,7 @@ impl Load {
     fn read_records<'a>(&'a self, file: &'a mut InputFile, csv: Option<&'a Csv>) -> Result<RecordBatches<'a>, Failure> {
         let source = self.open_as_utf8(file)?;
         match csv {
-            Some(csv) => {
-                csv.records(source).map_err(|error| Failure::Message(format!("{}: {error}", self.file.display())))
-            }
+            Some(csv) => csv.records(source).map_err(|error| self.file_error(error)),
             None => Ok(lines::records(source, self.key.as_deref(), self.no_keep_key)),
         }
     }
@@ -288,7 +314,7 @@ impl Load {
         let Some(key) = &self.key else { return Ok((reader, options)) };
 
         let schema = reader.schema();
-        let index = schema.index_of(key).map_err(|error| format!("{}: {error}", self.file.display()))?;
+        let index = schema.index_of(key).map_err(|error| self.file_error(error))?;
         let is_bytes = flat(schema.field(index).data_type()).is_binary() && !is_uuid(schema.field(index));
         let kind = if is_bytes { DataType::LargeBinary } else { DataType::LargeUtf8 };
 
@@ -333,7 +359,7 @@ impl Load {
         let plan = ArrowProducePlan::declared(&batches.schema(), &options, [None, declared.clone()])?;
         let mut batches = with_progress(batches, status, "checked the schema of");
         let Some(UnencodableRow { index, reason }) = plan.first_misfit(&mut batches)? else { return Ok(()) };
-        Err(Failure::Message(format!("{}: record {}: {reason}; nothing was sent", self.file.display(), index + 1)))
+        Err(self.file_error(format!("record {}: {reason}; nothing was sent", index + 1)))
     }
 
     /// Checks the `--timestamp` column, and returns its oldest value.
@@ -343,8 +369,7 @@ impl Load {
         status: &StatusLine,
     ) -> Result<Option<Timestamp>, Failure> {
         let Some(column) = &self.timestamp else { return Ok(None) };
-        let not_sent =
-            |problem: String| Failure::Message(format!("{}: {problem}; nothing was sent", self.file.display()));
+        let not_sent = |problem: String| self.file_error(format!("{problem}; nothing was sent"));
         let (batches, options) = read()?;
         let options = ArrowProduceOptions { timestamp: options.timestamp, ..ArrowProduceOptions::default() };
         let plan = ArrowProducePlan::new(&batches.schema(), &options)?;
