@@ -3,13 +3,13 @@
 //! ```text
 //!              a few bytes    ┌─ round: one journal write for all queued partitions ─┐
 //!   request ──────────────────┤                                                      ├──▶ stored
-//!              otherwise      └─ job: a sync of one partition's segments ────────────┘
+//!              otherwise      └─ task: a sync of one partition's segments ───────────┘
 //! ```
 //! One thread runs rounds without a timer: the next starts as soon as the previous has ended and a partition is queued.
-//! Jobs run in parallel on other threads, so that a large write does not delay the small ones. A partition has at most
+//! Tasks run in parallel on other threads, so that a large write does not delay the small ones. A partition has at most
 //! one pending request, and collects further appends in the meantime. An idle broker uses no thread.
 //!
-//! A round never waits long for a partition's lock, which may be held during disk I/O. A job waits instead.
+//! A round never waits long for a partition's lock, which may be held during disk I/O. A task waits instead.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
@@ -24,18 +24,18 @@ use tokio::runtime::Handle;
 
 use super::{Partition, ReplicaManager};
 
-/// The maximum number of threads that run jobs. A file system commits concurrent syncs together.
-const MAX_JOB_THREADS: usize = 16;
+/// The maximum number of threads that run tasks. A file system commits concurrent syncs together.
+const MAX_TASK_THREADS: usize = 16;
 /// How long a round waits for a partition's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// How long the journal's next file is not prepared after a failure.
 const PREPARATION_BACKOFF: Duration = Duration::from_secs(60);
 
-/// The queues of one broker's rounds and jobs.
+/// The queues of one broker's rounds and tasks.
 pub(super) struct GroupCommit {
     socket_clock: SharedClock,
     queues: Mutex<Queues>,
-    /// Without it, work runs only when [`ReplicaManager::run_round`] or [`ReplicaManager::run_store_job`] is called.
+    /// Without it, work runs only when [`ReplicaManager::run_round`] or [`ReplicaManager::run_disk_task`] is called.
     threads: OnceLock<ThreadSource>,
 }
 
@@ -43,13 +43,13 @@ pub(super) struct GroupCommit {
 struct Queues {
     next_round: Vec<Weak<Partition>>,
     has_round_thread: bool,
-    jobs: VecDeque<StoreJob>,
-    job_thread_count: usize,
+    tasks: VecDeque<DiskTask>,
+    task_thread_count: usize,
     /// The monotonic time before which the journal's next file is not prepared.
     prepare_after: Duration,
 }
 
-enum StoreJob {
+enum DiskTask {
     SyncSegments(Weak<Partition>),
     /// Completes a round for a partition that was locked.
     CompleteRound(Weak<Partition>, StoredRecords),
@@ -70,7 +70,7 @@ impl GroupCommit {
     /// Queues a partition whose log has unstored records.
     pub(super) fn request(&self, partition: Weak<Partition>, fits_journal: bool) {
         if !fits_journal {
-            return self.push_job(StoreJob::SyncSegments(partition));
+            return self.push_task(DiskTask::SyncSegments(partition));
         }
 
         let mut queues = self.queues.lock();
@@ -81,13 +81,13 @@ impl GroupCommit {
         }
     }
 
-    fn push_job(&self, job: StoreJob) {
+    fn push_task(&self, task: DiskTask) {
         let mut queues = self.queues.lock();
-        queues.jobs.push_back(job);
-        if self.threads.get().is_some() && queues.job_thread_count < MAX_JOB_THREADS {
-            queues.job_thread_count += 1;
+        queues.tasks.push_back(task);
+        if self.threads.get().is_some() && queues.task_thread_count < MAX_TASK_THREADS {
+            queues.task_thread_count += 1;
             drop(queues);
-            self.spawn(ReplicaManager::run_store_jobs);
+            self.spawn(ReplicaManager::run_disk_tasks);
         }
     }
 
@@ -138,13 +138,13 @@ impl ReplicaManager {
         }
     }
 
-    fn run_store_jobs(&self) {
+    fn run_disk_tasks(&self) {
         loop {
-            self.run_store_job();
+            self.run_disk_task();
 
             let mut queues = self.shared_state.group_commit.queues.lock();
-            if queues.jobs.is_empty() {
-                queues.job_thread_count -= 1;
+            if queues.tasks.is_empty() {
+                queues.task_thread_count -= 1;
                 return;
             }
         }
@@ -166,7 +166,7 @@ impl ReplicaManager {
                 Some(RoundEntry::Added(records)) => added.push((partition, records)),
                 Some(RoundEntry::NextRound) => group_commit.queues.lock().next_round.push(partition.weak_self.clone()),
                 Some(RoundEntry::NeedsSync) | None => {
-                    group_commit.push_job(StoreJob::SyncSegments(partition.weak_self.clone()));
+                    group_commit.push_task(DiskTask::SyncSegments(partition.weak_self.clone()));
                 }
             }
         }
@@ -181,7 +181,7 @@ impl ReplicaManager {
         if let Err(error) = result {
             tracing::error!(%error, "could not write the journal: syncing each log instead");
             for (partition, _) in added {
-                group_commit.push_job(StoreJob::SyncSegments(partition.weak_self.clone()));
+                group_commit.push_task(DiskTask::SyncSegments(partition.weak_self.clone()));
             }
             return;
         }
@@ -189,7 +189,7 @@ impl ReplicaManager {
         for (partition, records) in added {
             match partition.inner.try_lock_for(LOCK_TIMEOUT) {
                 Some(inner) => partition.complete_store(inner, Ok(records)),
-                None => group_commit.push_job(StoreJob::CompleteRound(partition.weak_self.clone(), records)),
+                None => group_commit.push_task(DiskTask::CompleteRound(partition.weak_self.clone(), records)),
             }
         }
     }
@@ -198,27 +198,27 @@ impl ReplicaManager {
         let group_commit = &self.shared_state.group_commit;
         let is_backing_off = group_commit.socket_clock.monotonic() < group_commit.queues.lock().prepare_after;
         if !is_backing_off && let Some(preparation) = self.dir.journal().due_preparation() {
-            group_commit.push_job(StoreJob::PrepareJournal(preparation));
+            group_commit.push_task(DiskTask::PrepareJournal(preparation));
         }
     }
 
-    /// Runs the oldest queued job. Returns `false` if there is none.
-    pub fn run_store_job(&self) -> bool {
+    /// Runs the oldest queued task. Returns `false` if there is none.
+    pub fn run_disk_task(&self) -> bool {
         let group_commit = &self.shared_state.group_commit;
-        let Some(job) = group_commit.queues.lock().jobs.pop_front() else { return false };
+        let Some(task) = group_commit.queues.lock().tasks.pop_front() else { return false };
 
-        match job {
-            StoreJob::SyncSegments(partition) => {
+        match task {
+            DiskTask::SyncSegments(partition) => {
                 if let Some(partition) = partition.upgrade() {
                     partition.sync_segments();
                 }
             }
-            StoreJob::CompleteRound(partition, records) => {
+            DiskTask::CompleteRound(partition, records) => {
                 if let Some(partition) = partition.upgrade() {
                     partition.complete_store(partition.inner.lock(), Ok(records));
                 }
             }
-            StoreJob::PrepareJournal(preparation) => {
+            DiskTask::PrepareJournal(preparation) => {
                 if let Err(error) = self.dir.prepare_journal(preparation, &|| group_commit.is_stopping()) {
                     tracing::warn!(%error, "could not prepare the journal: syncing each log instead, which is slower");
                     group_commit.queues.lock().prepare_after =

@@ -32,7 +32,7 @@ impl World {
         let manager = &self.nodes[&id].process.as_ref().unwrap().manager;
         match choice {
             0 => self.stats.rounds += usize::from(manager.run_round()),
-            1 => _ = manager.run_store_job(),
+            1 => _ = manager.run_disk_task(),
             _ => {}
         }
     }

@@ -43,7 +43,7 @@ fn append(partition: &Partition, value: &str) -> Option<PendingProduceAck> {
 }
 
 fn store_all(manager: &ReplicaManager) {
-    while manager.run_round() || manager.run_store_job() {}
+    while manager.run_round() || manager.run_disk_task() {}
 }
 
 fn fail_next_operation(fs: &MemoryFs, kind: io::ErrorKind) {
@@ -190,7 +190,7 @@ fn a_deferrable_append_shares_the_sync_of_the_next_one() {
     assert_eq!(partition.high_watermark(), 0);
 
     append(&partition, "JFK");
-    assert!(manager.run_store_job());
+    assert!(manager.run_disk_task());
     assert_eq!(partition.high_watermark(), 2);
 }
 
