@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
-use serde_json::Value;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::{Deserialize, Deserializer};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_record::RecordView;
 
@@ -36,86 +36,195 @@ impl StreamingJobCheckpoint {
             return None;
         }
 
-        let json: Value = serde_json::from_slice(record.value?).ok()?;
-        let kind = kind_of(&json["format"])?;
-        let mut positions = JobSourceOffsets::deserialize(&json["positions"]).unwrap_or_default();
-        if positions.is_empty() {
-            positions = legacy_positions(kind, &json).unwrap_or_default();
-        }
+        let stored: StoredCheckpoint = serde_json::from_slice(record.value?).ok()?;
+        let kind = stored.format.job_kind()?;
+        let is_legacy = stored.positions.is_none();
+        let positions = stored.positions.clone().filter(|positions| !positions.is_empty());
+        let positions = positions.or_else(|| stored.legacy_positions(kind)).unwrap_or_default();
+        let owned_topics = stored.owned_topics(name, kind);
+        let initially_empty = stored.started_empty.into_iter().filter(|(_, was_empty)| *was_empty == Some(true));
 
         Some(StreamingJobCheckpoint {
             offset: record.offset,
             timestamp: record.timestamp,
-            kind,
-            run: json["run"].as_str().map(str::to_owned),
-            is_legacy: json["positions"].is_null(),
+            kind: kind.name(),
+            run: stored.run,
+            is_legacy,
             positions,
-            owned_topics: owned_topics(name, kind, &json),
-            initially_empty_topics: initially_empty_topics(&json),
-            output_ids: Deserialize::deserialize(&json["output_ids"]).unwrap_or_default(),
+            owned_topics,
+            initially_empty_topics: initially_empty.map(|(topic, _)| topic).collect(),
+            output_ids: stored.output_ids,
             // A URL with user information or a query may contain credentials.
-            target: json["target"].as_str().filter(|target| !target.contains(['@', '?'])).map(str::to_owned),
+            target: stored.target.filter(|target| !target.contains(['@', '?'])),
         })
     }
 }
 
-fn kind_of(format: &Value) -> Option<&'static str> {
-    if format.as_i64() == Some(1) {
-        return Some("pipeline");
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum JobKind {
+    Pipeline,
+    View,
+    Export,
+    Capture,
+}
+
+impl JobKind {
+    fn name(self) -> &'static str {
+        match self {
+            JobKind::Pipeline => "pipeline",
+            JobKind::View => "view",
+            JobKind::Export => "export",
+            JobKind::Capture => "capture",
+        }
     }
-    let (prefix, _version) = format.as_str()?.split_once('-')?;
-    ["view", "export", "capture"].into_iter().find(|kind| *kind == prefix)
 }
 
-fn keys(object: &Value) -> impl Iterator<Item = String> {
-    object.as_object().into_iter().flat_map(|fields| fields.keys().cloned())
+/// A checkpoint's format: 1 for a pipeline, and `KIND-VERSION` for other jobs.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum StoredFormat {
+    Number(i64),
+    Name(String),
 }
 
-fn initially_empty_topics(json: &Value) -> BTreeSet<String> {
-    let topics = &json["started_empty"];
-    keys(topics).filter(|topic| topics[topic.as_str()].as_bool() == Some(true)).collect()
-}
-
-/// Returns the topics that the job `name` writes, according to its checkpoint `json`.
-fn owned_topics(name: &str, kind: &str, json: &Value) -> StreamingJobOwnedTopics {
-    let mut owned = StreamingJobOwnedTopics::default();
-    match kind {
-        "pipeline" => {
-            owned.changelogs.extend(keys(&json["changelogs"]));
-            owned.outputs.extend(keys(&json["outputs"]));
-            owned.outputs.extend(Vec::<String>::deserialize(&json["written"]).unwrap_or_default());
-            owned.rejected = json["settings"]["window"].is_number().then(|| format!("{name}-rejected"));
-        }
-        "view" => owned.outputs.extend([name.to_owned()]),
-        "capture" => {
-            let topic = |table| format!("{name}.{table}").replace(|character| !is_topic_character(character), "_");
-            owned.outputs.extend(keys(&json["tables"]).map(topic));
-        }
-        _ => {}
-    }
-    owned
-}
-
-/// Returns the positions of a checkpoint without the `positions` field.
-fn legacy_positions(kind: &str, json: &Value) -> Option<JobSourceOffsets> {
-    match kind {
-        "view" => JobSourceOffsets::deserialize(&json["offsets"]).ok(),
-        "export" => {
-            let topic = json["settings"]["topic"].as_str()?.to_owned();
-            let written = if json["unfinished"].is_null() { &json["offsets"] } else { &json["unfinished"] };
-            Some(JobSourceOffsets::from([(topic, Deserialize::deserialize(written).ok()?)]))
-        }
-        "pipeline" => {
-            let mut positions = JobSourceOffsets::new();
-            for (input, buffers) in json["windows"]["lanes"].as_object()? {
-                let topic = json["inputs"][input]["topic"].as_str()?;
-                let offsets = positions.entry(topic.to_owned()).or_default();
-                for (partition, buffer) in buffers.as_object()? {
-                    offsets.insert(partition.parse().ok()?, buffer["next"].as_i64()?);
-                }
+impl StoredFormat {
+    fn job_kind(&self) -> Option<JobKind> {
+        match self {
+            StoredFormat::Number(number) => (*number == 1).then_some(JobKind::Pipeline),
+            StoredFormat::Name(name) => {
+                let (prefix, _version) = name.split_once('-')?;
+                [JobKind::View, JobKind::Export, JobKind::Capture].into_iter().find(|kind| kind.name() == prefix)
             }
-            Some(positions)
         }
-        _ => None,
+    }
+}
+
+/// A JSON object of which only the names matter.
+type StoredNames = BTreeMap<String, IgnoredAny>;
+
+/// The fields of all kinds of checkpoints. Each kind sets only its own.
+#[derive(Deserialize)]
+struct StoredCheckpoint {
+    format: StoredFormat,
+    #[serde(default, deserialize_with = "or_default")]
+    run: Option<String>,
+    #[serde(default, deserialize_with = "or_default")]
+    positions: Option<JobSourceOffsets>,
+    #[serde(default, deserialize_with = "or_default")]
+    started_empty: BTreeMap<String, Option<bool>>,
+    #[serde(default, deserialize_with = "or_default")]
+    output_ids: BTreeMap<String, String>,
+    #[serde(default, deserialize_with = "or_default")]
+    settings: StoredSettings,
+    /// A view's or an export's offsets.
+    #[serde(default, deserialize_with = "or_default")]
+    offsets: Option<StoredOffsets>,
+    /// The end offsets of the files that an export is writing.
+    #[serde(default, deserialize_with = "or_default")]
+    unfinished: Option<BTreeMap<i32, Offset>>,
+    /// An export's directory or URL.
+    #[serde(default, deserialize_with = "or_default")]
+    target: Option<String>,
+    /// A capture's tables.
+    #[serde(default, deserialize_with = "or_default")]
+    tables: StoredNames,
+    /// A pipeline's inputs, by name.
+    #[serde(default, deserialize_with = "or_default")]
+    inputs: BTreeMap<String, StoredInput>,
+    #[serde(default, deserialize_with = "or_default")]
+    windows: Option<StoredWindows>,
+    #[serde(default, deserialize_with = "or_default")]
+    changelogs: StoredNames,
+    #[serde(default, deserialize_with = "or_default")]
+    outputs: StoredNames,
+    /// The topics that a pipeline wrote before a reset.
+    #[serde(default, deserialize_with = "or_default")]
+    written: Vec<String>,
+}
+
+#[derive(Default, Deserialize)]
+struct StoredSettings {
+    /// An export's topic.
+    #[serde(default, deserialize_with = "or_default")]
+    topic: Option<String>,
+    /// The length of a pipeline's windows.
+    #[serde(default, deserialize_with = "or_default")]
+    window: Option<f64>,
+}
+
+/// Partition numbers are strings here, because an untagged enum does not parse the names of an object as numbers.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum StoredOffsets {
+    ByPartition(BTreeMap<String, Offset>),
+    ByTopic(BTreeMap<String, BTreeMap<String, Offset>>),
+}
+
+#[derive(Deserialize)]
+struct StoredInput {
+    topic: String,
+}
+
+#[derive(Deserialize)]
+struct StoredWindows {
+    /// The buffer of each partition, by input name.
+    #[serde(rename = "lanes")]
+    buffers: BTreeMap<String, BTreeMap<i32, StoredBuffer>>,
+}
+
+#[derive(Deserialize)]
+struct StoredBuffer {
+    next: Offset,
+}
+
+/// Reads a field, or its default if it has another type, as it may in another kind of job or another release.
+fn or_default<'de, D: Deserializer<'de>, T: DeserializeOwned + Default>(deserializer: D) -> Result<T, D::Error> {
+    Ok(serde_json::from_value(Deserialize::deserialize(deserializer)?).unwrap_or_default())
+}
+
+fn numbered(offsets: &BTreeMap<String, Offset>) -> Option<BTreeMap<i32, Offset>> {
+    offsets.iter().map(|(partition, offset)| Some((partition.parse().ok()?, *offset))).collect()
+}
+
+impl StoredCheckpoint {
+    /// Returns the topics that the job `name` writes.
+    fn owned_topics(&self, name: &str, kind: JobKind) -> StreamingJobOwnedTopics {
+        let mut owned = StreamingJobOwnedTopics::default();
+        match kind {
+            JobKind::Pipeline => {
+                owned.changelogs.extend(self.changelogs.keys().cloned());
+                owned.outputs.extend(self.outputs.keys().chain(&self.written).cloned());
+                owned.rejected = self.settings.window.map(|_| format!("{name}-rejected"));
+            }
+            JobKind::View => owned.outputs.extend([name.to_owned()]),
+            JobKind::Capture => {
+                let topic = |table| format!("{name}.{table}").replace(|character| !is_topic_character(character), "_");
+                owned.outputs.extend(self.tables.keys().map(topic));
+            }
+            JobKind::Export => {}
+        }
+        owned
+    }
+
+    /// Returns the positions of a checkpoint without the `positions` field.
+    fn legacy_positions(&self, kind: JobKind) -> Option<JobSourceOffsets> {
+        match (kind, &self.offsets) {
+            (JobKind::View, Some(StoredOffsets::ByTopic(topics))) => {
+                topics.iter().map(|(topic, offsets)| Some((topic.clone(), numbered(offsets)?))).collect()
+            }
+            (JobKind::Export, Some(StoredOffsets::ByPartition(offsets))) => {
+                let written = self.unfinished.clone().or_else(|| numbered(offsets))?;
+                Some(JobSourceOffsets::from([(self.settings.topic.clone()?, written)]))
+            }
+            (JobKind::Pipeline, _) => {
+                let mut positions = JobSourceOffsets::new();
+                for (input, buffers) in &self.windows.as_ref()?.buffers {
+                    let offsets = positions.entry(self.inputs.get(input)?.topic.clone()).or_default();
+                    offsets.extend(buffers.iter().map(|(partition, buffer)| (*partition, buffer.next)));
+                }
+                Some(positions)
+            }
+            _ => None,
+        }
     }
 }
