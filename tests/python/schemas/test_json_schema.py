@@ -164,6 +164,20 @@ def test_validation_agrees_with_the_reference_implementation(
     assert [not send(topic, "json-schema", {"x": value}) for value in values] == expected
 
 
+@pytest.mark.parametrize("draft", [{}, {"$schema": "http://json-schema.org/draft-07/schema#"}], ids=["default", "7"])
+@pytest.mark.parametrize("siblings", [{"maximum": 5}, {"allOf": [{"maximum": 5}]}], ids=["keyword", "allOf"])
+def test_keywords_beside_a_reference_apply_as_in_confluent_kafka(
+    topic: Subject, draft: dict[str, str], siblings: dict[str, Any]
+) -> None:
+    count = {"type": "integer", "minimum": 0}
+    schema = with_x({"$ref": "#/definitions/count", **siblings}, definitions={"count": count}, **draft)
+    topic.register(schema, "JSON")
+    # confluent-kafka chooses its validator like this.
+    oracle = jsonschema.validators.validator_for(schema)(schema)
+    for value in (-1, 3, 6):
+        assert (not send(topic, "json-schema", {"x": value})) == oracle.is_valid({"x": value}), value
+
+
 def test_a_hyphen_after_a_class_escape_is_literal(topic: Subject) -> None:
     topic.register(with_x({"type": "string", "pattern": r"^[\w-\.]+@shop$"}), "JSON")
     assert len(send(topic, "json-schema", {"x": "ada-b.c@shop"}, {"x": "ada b@shop"})) == 1

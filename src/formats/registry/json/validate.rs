@@ -11,7 +11,7 @@ use parking_lot::RwLock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
-use super::spelling::standardized;
+use super::spelling::{RefSiblings, standardized};
 use super::{JsonSchema, Node};
 use crate::document::{Document, address};
 use crate::error::SchemaViolation;
@@ -117,14 +117,19 @@ impl JsonSchema {
         }
         let root = self.documents[node.document].1.root();
         let pointer = pointer_to(node.value, root).ok_or("the subschema is not part of its document")?;
-        let references = References(JsonSchema { validators: Validators::default(), ..self.clone() });
 
-        // Confluent's serializers assume draft 7 if a schema names none.
+        // If a schema names no draft, Confluent's Java serializer assumes draft 7.
         let has_newer_keywords = self.mentions(&NEWER) || self.mentions(&["prefixItems", "$dynamicRef", "$anchor"]);
         let default_draft = if has_newer_keywords { Draft::Draft202012 } else { Draft::Draft7 };
         let draft = Some(default_draft.detect(root)).filter(|draft| *draft != Draft::Unknown).unwrap_or(default_draft);
 
-        let root = standardized(root);
+        // Its Python serializer assumes the latest draft, and so rejects a value that violates a keyword beside `$ref`.
+        let has_default_draft = draft == Draft::Draft7 && root.get("$schema").is_none();
+        let siblings = if has_default_draft { RefSiblings::Applied } else { RefSiblings::ByDraft };
+        let references =
+            References { schema: JsonSchema { validators: Validators::default(), ..self.clone() }, siblings };
+
+        let root = standardized(root, siblings);
         let registry =
             Registry::new().draft(draft).retriever(references).add(BASE_URI, draft.create_resource_ref(&root));
         let registry = registry.and_then(|registry| registry.prepare()).map_err(|error| error.to_string())?;
@@ -162,7 +167,10 @@ impl PartialEq for Validators {
 }
 
 /// Looks up references among the schemas that a schema was registered with.
-struct References(JsonSchema);
+struct References {
+    schema: JsonSchema,
+    siblings: RefSiblings,
+}
 
 impl Retrieve for References {
     fn retrieve(&self, uri: &Uri<String>) -> Result<Value, Box<dyn std::error::Error + Send + Sync>> {
@@ -172,12 +180,12 @@ impl Retrieve for References {
             uri.strip_suffix(name.trim_start_matches(['.', '/']))
                 .is_some_and(|base| base.is_empty() || base.ends_with('/'))
         };
-        let documents = &self.0.documents;
+        let documents = &self.schema.documents;
         let named = (1..documents.len())
             .filter(|index| is_named(&documents[*index].0))
             .max_by_key(|index| documents[*index].0.len());
-        let index = named.or_else(|| self.0.document(uri.strip_prefix(BASE_URI).unwrap_or(&uri)));
-        Ok(standardized(documents[index.ok_or("it is not one of the schema's references")?].1.root()))
+        let index = named.or_else(|| self.schema.document(uri.strip_prefix(BASE_URI).unwrap_or(&uri)));
+        Ok(standardized(documents[index.ok_or("it is not one of the schema's references")?].1.root(), self.siblings))
     }
 }
 
