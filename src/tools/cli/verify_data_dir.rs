@@ -168,7 +168,7 @@ struct OpenedLogs {
 fn open_logs(dir: &ReadOnlyDataDir) -> Result<OpenedLogs, StorageError> {
     let mut logs = Vec::new();
     let mut problems = Vec::new();
-    for id in dir.missing_partitions()? {
+    for id in lost_partitions(dir)? {
         problems.push(format!(
             "the directory of {id} is missing: the broker will fetch it from another replica, or else recreate it empty"
         ));
@@ -204,6 +204,30 @@ fn open_logs(dir: &ReadOnlyDataDir) -> Result<OpenedLogs, StorageError> {
         }
     }
     Ok(OpenedLogs { logs, problems })
+}
+
+/// Returns the partitions that had records and have no directory, except those whose deletion a crash has interrupted.
+/// A broker removes a partition from its checkpoints only after it has renamed the directory.
+fn lost_partitions(dir: &ReadOnlyDataDir) -> Result<Vec<TopicPartition>, StorageError> {
+    let mut missing = dir.missing_partitions()?;
+    if missing.is_empty() || dir.is_clean()? {
+        return Ok(missing);
+    }
+
+    // Only the renamed directory reveals the deletion if the topic has already been recreated.
+    for entry in dir.fs().list(dir.root()).map_err(StorageError::io("listing", dir.root()))? {
+        if let Some((original, LogDirSuffix::Delete)) = split_suffix(&entry.name) {
+            missing.retain(|id| id.to_string() != original);
+        }
+    }
+
+    // Unreadable or incomplete metadata is reported separately.
+    if let (Some(meta), Ok(image)) = (dir.meta(), strandline_controller::peek_metadata(dir.fs(), dir.root())) {
+        missing.retain(|id| {
+            image.partition(&id.topic, id.partition).is_some_and(|partition| partition.replicas.contains(&meta.node_id))
+        });
+    }
+    Ok(missing)
 }
 
 /// Returns the reason, if any, that a node could not load its metadata from this directory.

@@ -1,6 +1,7 @@
 """Deleting a topic while a broker is down or paused, or during a snapshot or drain."""
 
 import os
+import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -9,6 +10,7 @@ import pytest
 
 import strandline as sl
 from support.brokers import strandline_binary
+from support.disk_faults import verify
 from support.waiting import until
 
 
@@ -82,3 +84,27 @@ def test_recreated_topic_has_no_offsets_while_their_removal_awaits_replication()
         cluster.topic("orders").delete()
         cluster.create_topic("orders", replication_factor=1)
         assert admin.committed_offsets("billing") == {}
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_verify_accepts_a_deletion_that_a_crash_interrupted(tmp_path: Path, is_recreated: bool) -> None:
+    data = tmp_path / "data"
+    checkpoint = data / "replication-offset-checkpoint"
+    with sl.Cluster(data) as cluster, cluster.producer() as producer:
+        producer.send("deleted", "tea")
+        producer.send("kept", "tea")
+    before_deletion = checkpoint.read_bytes()
+
+    with sl.Cluster(data) as cluster:
+        cluster.topic("deleted").delete()
+        if is_recreated:
+            cluster.create_topic("deleted")
+        cluster.brokers[0].kill()
+    # The crash came before the checkpoint was replaced. On a full disk, the renamed directory is already removed.
+    checkpoint.write_bytes(before_deletion)
+    if not is_recreated:
+        shutil.rmtree(next(data.glob("deleted-0.*-delete")))
+    assert "is undamaged" in verify(data).stdout
+
+    shutil.rmtree(data / "kept-0")
+    assert "the directory of kept-0 is missing" in verify(data).stderr
