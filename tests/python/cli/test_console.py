@@ -386,7 +386,12 @@ def test_console_controls_brokers_network_and_clock(browser: webdriver.Chrome) -
         with cluster.producer() as producer:
             producer.send("replicated", "old")
         before = cluster.clock.now
+        page.click("Advance the clock by 7 days")
+        page.see("can then permanently delete records")
+        page.click("Cancel")
         page.click("Advance the clock by 1 day")
+        assert cluster.clock.now == before
+        page.click("Advance and allow deletion")
         page.until("the next day", lambda: (cluster.clock.now - before).days == 1)
         page.until("the retention", lambda: topic.record_count == 0)
 

@@ -1,6 +1,6 @@
 // The brokers view. For an embedded cluster, it also controls the brokers, the network and the clock.
 
-import { change, enable, outcome } from "./action.js";
+import { change, confirmed, enable, outcome } from "./action.js";
 import { figure, fill, h, number, size, time } from "./dom.js";
 import { api, watch } from "./load.js";
 import { column, table } from "./table.js";
@@ -15,6 +15,12 @@ const ACTIONS = {
   cut_off: ["Cut off", ["running", "paused", "stopped", "died"], "Links cut."],
 };
 const CLOCK_STEPS = { "1 minute": "1m", "1 hour": "1h", "1 day": "1d", "7 days": "7d" };
+
+/** Asks before the clock advances, which cannot be undone. */
+function confirmAdvance(duration) {
+  const question = `Advance the clock by ${duration}? Retention and compaction can then permanently delete records.`;
+  return confirmed(question, "Advance and allow deletion");
+}
 
 /** Shows the free space on a broker's disks. */
 function disks(broker) {
@@ -39,8 +45,9 @@ export function showBrokers(place, { signal }) {
   let isStale = false;
 
   /** Creates a button that sends `action`, and shows `done` or an error in `result`. */
-  function button(text, label, action, result, done) {
+  function button(text, label, action, result, done, confirm = () => true) {
     const act = async () => {
+      if (!(await confirm())) return null;
       controlled = await change("control", action);
       show();
       reloads.forEach((reload) => reload());
@@ -92,7 +99,7 @@ export function showBrokers(place, { signal }) {
   const now = h("span");
   const clockOutcome = outcome();
   const steps = Object.entries(CLOCK_STEPS).map(([text, step]) =>
-    button(text, `Advance the clock by ${text}`, { advance: step }, clockOutcome, `Advanced by ${text}.`),
+    button(text, `Advance the clock by ${text}`, { advance: step }, clockOutcome, `Advanced by ${text}.`, () => confirmAdvance(text)),
   );
   const clock = h("p", { class: "bar clock", hidden: true }, "Clock", now, "Advance by", steps, clockOutcome.element);
   const problems = h("div");
