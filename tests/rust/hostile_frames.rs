@@ -10,6 +10,7 @@ use tokio::runtime::Runtime;
 use tracing_subscriber::fmt::MakeWriter;
 
 use strandline_cluster::{BrokerSettings, RunningBroker};
+use strandline_common::checksum::crc32c;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_protocol::messages::api_versions::ApiVersionsRequest;
 use strandline_protocol::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
@@ -164,7 +165,7 @@ fn corrupt_batches_are_rejected_with_the_same_codes_as_kafka() {
         let mut bytes = good.to_vec();
         bytes[at] = byte;
         if reseal {
-            let crc = crc32c::crc32c(&bytes[21..]);
+            let crc = crc32c(&bytes[21..]);
             bytes[17..21].copy_from_slice(&crc.to_be_bytes());
         }
         Bytes::from(bytes)

@@ -12,6 +12,7 @@ use futures_util::TryStreamExt;
 use object_store::path::Path;
 use object_store::{GetOptions, ObjectStoreExt, PutPayload, Result};
 use strandline_common::buffer::BufferPool;
+use strandline_common::checksum::crc32c_append;
 
 use super::read::blocking;
 use super::{Store, direct};
@@ -74,14 +75,14 @@ impl Store {
                         let mut buffer = buffers.take(FILE_CHUNK_BYTES)?;
                         range.clone().step_by(FILE_CHUNK_BYTES).try_fold(crc, |crc, at| {
                             let bytes = &mut buffer.bytes_mut()[..FILE_CHUNK_BYTES.min((range.end - at) as usize)];
-                            direct::read_at(&file, bytes, at).map(|()| crc32c::crc32c_append(crc, bytes))
+                            direct::read_at(&file, bytes, at).map(|()| crc32c_append(crc, bytes))
                         })
                     })
                     .await?
                 }
                 None => {
                     let body = self.objects().get_opts(path, GetOptions::new().with_range(Some(range))).await?;
-                    body.into_stream().try_fold(crc, async |crc, bytes| Ok(crc32c::crc32c_append(crc, &bytes))).await?
+                    body.into_stream().try_fold(crc, async |crc, bytes| Ok(crc32c_append(crc, &bytes))).await?
                 }
             };
         }
@@ -117,6 +118,7 @@ mod tests {
     use bytes::Bytes;
     use futures_util::FutureExt;
     use futures_util::future::{pending, ready};
+    use strandline_common::checksum::crc32c;
 
     use super::*;
 
@@ -136,7 +138,7 @@ mod tests {
                 assert!(store.objects().get(&path).await.unwrap().bytes().await.unwrap() == whole, "{url}");
                 for len in [1, whole.len() - 7] {
                     let crc = store.checksum(&path, len as u64, &buffers).await.unwrap();
-                    assert_eq!(crc, crc32c::crc32c(&whole[..len]), "{url}");
+                    assert_eq!(crc, crc32c(&whole[..len]), "{url}");
                 }
             }
         }

@@ -28,8 +28,8 @@ impl BrokerTimers {
         }
     }
 
-    /// Returns the configured timers, or Kafka's if both have their defaults. They apply to waits that gain nothing from
-    /// a fast failover, and to peers whose timers are unknown.
+    /// Returns the configured timers, or Kafka's if both have their defaults. They apply to waits that gain nothing
+    /// from a fast failover, and to peers whose timers are unknown.
     pub(crate) fn conservative(values: &ConfigValues) -> BrokerTimers {
         if are_customized(values) { BrokerTimers::from_config(values) } else { BrokerTimers::KAFKA }
     }

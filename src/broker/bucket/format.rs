@@ -19,6 +19,7 @@
 
 use bytes::{Buf, BufMut, Bytes, TryGetError};
 use serde_json::{Value, json};
+use strandline_common::checksum::crc32c;
 use strandline_common::datetime;
 use strandline_common::ids::Timestamp;
 
@@ -68,7 +69,7 @@ pub(crate) fn encode(name: JournalObjectName, is_closed: bool, changes: &[DataDi
         put_change(&mut out, change);
     }
 
-    let crc = crc32c::crc32c(&out);
+    let crc = crc32c(&out);
     out.put_u32(crc);
     out.into()
 }
@@ -119,7 +120,7 @@ pub(crate) fn decode(name: JournalObjectName, mut bytes: Bytes) -> Result<Manife
     let Some((body, crc)) = bytes.split_last_chunk().filter(|(body, _)| body.starts_with(MAGIC)) else {
         return Err(BucketErrorKind::Damaged(format!("{object} is not a journal object")));
     };
-    if crc32c::crc32c(body) != u32::from_be_bytes(*crc) {
+    if crc32c(body) != u32::from_be_bytes(*crc) {
         return Err(BucketErrorKind::Damaged(format!("{object} failed its CRC check")));
     }
 
@@ -239,7 +240,7 @@ mod tests {
     #[test]
     fn decode_reports_newer_format_version_as_too_new() {
         let mut bytes = b"SLBJ\0\x02anything".to_vec();
-        bytes.put_u32(crc32c::crc32c(&bytes));
+        bytes.put_u32(crc32c(&bytes));
         assert!(matches!(decode(NAME, bytes.into()), Err(BucketErrorKind::TooNew { version: 2, .. })));
     }
 

@@ -21,6 +21,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
+use strandline_common::checksum::crc32c;
 
 use crate::error::BucketErrorKind;
 use crate::format::{self, WriterEpochOwner};
@@ -274,7 +275,7 @@ pub(crate) async fn read_chunk(
 ) -> Result<Bytes, BucketErrorKind> {
     let object = ObjectName::Chunk(chunk.name);
     match objects.get(object, chunk.len.into()).await? {
-        Some(bytes) if bytes.len() == chunk.len as usize && crc32c::crc32c(&bytes) == chunk.crc => Ok(bytes),
+        Some(bytes) if bytes.len() == chunk.len as usize && crc32c(&bytes) == chunk.crc => Ok(bytes),
         Some(_) => Err(BucketErrorKind::Damaged(format!("{object} of {file} failed its CRC check"))),
         None => Err(BucketErrorKind::Damaged(format!("{object} of {file} is missing"))),
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
+use strandline_common::checksum::crc32c;
 
 use crate::error::BucketErrorKind;
 use crate::format;
@@ -120,7 +121,7 @@ impl JournalWriter {
         let upload = |(piece, chunk): (FileRangeToUpload, Option<ChunkObjectName>)| async move {
             let bytes = writer.bytes_of(&piece, read)?;
             let Some(name) = chunk else { return Ok(DataDirManifestEdit::Bytes(piece.file, piece.modified, bytes)) };
-            let chunk = UploadedFileChunk { name, len: bytes.len() as u32, crc: crc32c::crc32c(&bytes) };
+            let chunk = UploadedFileChunk { name, len: bytes.len() as u32, crc: crc32c(&bytes) };
             objects.put(ObjectName::Chunk(name), bytes).await?;
             Ok(DataDirManifestEdit::Chunk(piece.file, piece.modified, chunk))
         };

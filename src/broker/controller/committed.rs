@@ -12,6 +12,7 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Offset;
 use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, read_file, replace_file};
 
@@ -62,7 +63,7 @@ impl RaftCommitPosition {
 
 /// Appends the CRC of `text` as its last word.
 pub(super) fn with_crc(text: &str) -> String {
-    format!("{text} {:08x}", crc32c::crc32c(text.as_bytes()))
+    format!("{text} {:08x}", crc32c(text.as_bytes()))
 }
 
 /// Verifies and strips the CRC added by [`with_crc`]. Returns `None` on a mismatch.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
+use strandline_common::checksum::crc32c;
 
 use super::column_cache::ColumnCache;
 use super::fs::{OpenMode, SharedFs, VolumeSpace, preallocated_bytes};
@@ -297,7 +298,7 @@ impl DiskSpace {
 
         let grown = self.fs.open(&self.root.join(RESERVE_FILE), OpenMode::Create).and_then(|file| {
             // Write incompressible data, because zeros would take no space on a compressed volume.
-            let block: Vec<u8> = (0..1u32 << 14).flat_map(|n| crc32c::crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
+            let block: Vec<u8> = (0..1u32 << 14).flat_map(|n| crc32c(&n.to_le_bytes()).to_le_bytes()).collect();
             let written = (held..end).step_by(block.len()).try_for_each(|position| {
                 let count = usize::try_from(end - position).map_or(block.len(), |left| left.min(block.len()));
                 file.write_at(position, &mut [IoSlice::new(&block[..count])])

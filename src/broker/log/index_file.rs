@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use strandline_common::blocking::{DiskMutex, DiskRwLock};
+use strandline_common::checksum::crc32c_append;
 
 use super::fs::file_cache::{CachedFile, FileCache};
 use super::fs::{FsyncMode, remove_if_exists, replace_file, unshare};
@@ -48,7 +49,7 @@ pub(crate) struct FilePrefixChecksum {
 
 impl FilePrefixChecksum {
     fn extended(self, bytes: &[u8]) -> FilePrefixChecksum {
-        FilePrefixChecksum { len: self.len + bytes.len(), crc: crc32c::crc32c_append(self.crc, bytes) }
+        FilePrefixChecksum { len: self.len + bytes.len(), crc: crc32c_append(self.crc, bytes) }
     }
 }
 

@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, TryGetError};
+use strandline_common::checksum::{crc32c, crc32c_append};
 use strandline_common::ids::{Offset, Uuid};
 
 use super::digest::{BatchHeadersDigest, ExpectedSegmentContents};
@@ -286,13 +287,13 @@ impl LogManifest {
             put_epochs(&mut bytes, &digest.epochs);
         }
 
-        let crc = crc32c::crc32c(&bytes[4..]);
+        let crc = crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_be_bytes());
         bytes
     }
 
     fn decode(mut bytes: &[u8]) -> Result<Option<LogManifest>, TryGetError> {
-        if bytes.try_get_u32()? != crc32c::crc32c(bytes) || bytes.try_get_u16()? != VERSION {
+        if bytes.try_get_u32()? != crc32c(bytes) || bytes.try_get_u16()? != VERSION {
             return Ok(None);
         }
         let topic_id = Uuid(bytes.try_get_u128()?.to_be_bytes());
@@ -352,7 +353,7 @@ fn get_epochs(bytes: &mut &[u8]) -> Result<Vec<LeaderEpochEntry>, TryGetError> {
 
 fn aborted_crc(aborted: &[AbortedTxn], offsets: &Range<Offset>) -> u32 {
     let covered = aborted.iter().filter(|txn| offsets.contains(&txn.last_offset));
-    covered.fold(0, |crc, txn| crc32c::crc32c_append(crc, &txn.encode()))
+    covered.fold(0, |crc, txn| crc32c_append(crc, &txn.encode()))
 }
 
 impl Log {

@@ -17,6 +17,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::{Offset, ProducerId};
 
 use super::error::FileCorruption;
@@ -76,7 +77,7 @@ pub(super) fn encode_header(count: usize, len: usize) -> Vec<u8> {
 
 /// Writes the CRC into the header of a complete file.
 pub(super) fn write_crc(mut bytes: Vec<u8>) -> Vec<u8> {
-    let crc = crc32c::crc32c(&bytes[CRC_FROM..]);
+    let crc = crc32c(&bytes[CRC_FROM..]);
     bytes[2..CRC_FROM].copy_from_slice(&crc.to_be_bytes());
     bytes
 }
@@ -97,7 +98,7 @@ pub(super) fn entries<const LEN: usize>(bytes: &[u8]) -> Result<&[[u8; LEN]], Fi
     }
 
     let stored = u32_at(header, 2);
-    let computed = crc32c::crc32c(&bytes[CRC_FROM..]);
+    let computed = crc32c(&bytes[CRC_FROM..]);
     if stored != computed {
         return Err(damage(format!("CRC {stored:#010x} does not match {computed:#010x}")));
     }

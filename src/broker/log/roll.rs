@@ -12,6 +12,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::{Offset, Timestamp};
 
 use super::digest::ExpectedSegmentContents;
@@ -234,7 +235,7 @@ impl Log {
             return 0;
         }
         let text = format!("{} {base_offset}", self.partition);
-        i64::from(crc32c::crc32c(text.as_bytes())) % limit
+        i64::from(crc32c(text.as_bytes())) % limit
     }
 
     /// Starts a new segment at the log end offset, unless the active segment is empty.

@@ -19,6 +19,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::{Buf, BufMut};
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Offset;
 
 use super::error::StorageError;
@@ -98,7 +99,7 @@ impl SegmentCheckpoint {
         bytes.extend(snapshot);
         bytes.extend(producer_history::encode(&self.producers).unwrap_or_default());
 
-        let crc = crc32c::crc32c(&bytes[4..]);
+        let crc = crc32c(&bytes[4..]);
         bytes[..4].copy_from_slice(&crc.to_be_bytes());
         bytes
     }
@@ -106,7 +107,7 @@ impl SegmentCheckpoint {
     fn decode(bytes: &[u8]) -> Option<SegmentCheckpoint> {
         // The fixed-size fields, from the CRC to the snapshot length, occupy 58 bytes.
         let (mut header, producer_bytes) = bytes.split_at_checked(58)?;
-        if header.get_u32() != crc32c::crc32c(&bytes[4..]) || header.get_u16() != VERSION {
+        if header.get_u32() != crc32c(&bytes[4..]) || header.get_u16() != VERSION {
             return None;
         }
 
@@ -192,7 +193,7 @@ impl Log {
 }
 
 fn tail_crc(segment: &Segment, size: u64) -> io::Result<u32> {
-    Ok(crc32c::crc32c(&segment.slice(size.saturating_sub(TAIL_BYTES), size)?))
+    Ok(crc32c(&segment.slice(size.saturating_sub(TAIL_BYTES), size)?))
 }
 
 fn txn_index_len(fs: &dyn FileSystem, dir: &Path, base_offset: Offset) -> io::Result<u64> {

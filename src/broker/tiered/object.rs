@@ -18,6 +18,7 @@
 //! The time index section ends with the segment's time bounds (`time_bounds.rs`).
 
 use bytes::{BufMut, Bytes, BytesMut};
+use strandline_common::checksum::{crc32c, crc32c_append};
 use strandline_common::ids::{Offset, Timestamp};
 use strandline_log::leader_epoch::{LeaderEpochEntry, LeaderEpochs};
 use strandline_log::offset_index::{self, OffsetIndex};
@@ -106,7 +107,7 @@ impl SegmentIndexes {
             batch.verify_crc().map_err(|error| corrupt(error.to_string()))?;
 
             // Checksum the batch while it is still in the CPU cache.
-            crc = crc32c::crc32c_append(crc, batch.as_bytes());
+            crc = crc32c_append(crc, batch.as_bytes());
             if batch.max_timestamp() > newest.timestamp {
                 newest = time_index::TimeIndexEntry { timestamp: batch.max_timestamp(), offset: batch.last_offset() };
             }
@@ -151,7 +152,7 @@ fn encode_tail(closed: &ClosedSegment, indexes: &SegmentIndexes, epochs: &Leader
     }
     tail.put_u32(indexes.crc);
 
-    let tail_crc = crc32c::crc32c(&tail);
+    let tail_crc = crc32c(&tail);
     tail.put_u32(tail_crc);
     tail.freeze()
 }
@@ -189,7 +190,7 @@ impl SegmentFooter {
         if footer[..8] != *MAGIC {
             return Err(damaged("it does not begin with strandl1"));
         }
-        if u32_at(FOOTER_LEN - 4) != crc32c::crc32c(&bytes[..bytes.len() - 4]) {
+        if u32_at(FOOTER_LEN - 4) != crc32c(&bytes[..bytes.len() - 4]) {
             return Err(damaged("its CRC does not match"));
         }
         let lengths = [32, 36, 40, 44, 48].map(|at| u32_at(at) as usize);

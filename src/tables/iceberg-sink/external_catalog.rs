@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use strandline_common::checksum::crc32c;
 use strandline_common::text::redact_url;
 use strandline_config::security::SecurityConfigReader;
 use strandline_config::{ConfigScope, ConfigValues, broker as key};
@@ -103,7 +104,7 @@ impl ExternalCatalog {
         let mut copy = self.load_or_create_table(&tables, &catalog_name, local, token).await?;
         if rest::origin(local, &copy, replaced.as_deref()) == TableOwner::OtherTopic {
             // Another topic's name normalizes to the same table name, so append a hash of the original name.
-            catalog_name = format!("{catalog_name}_{:08x}", crc32c::crc32c(name.as_bytes()));
+            catalog_name = format!("{catalog_name}_{:08x}", crc32c(name.as_bytes()));
             copy = self.load_or_create_table(&tables, &catalog_name, local, token).await?;
         }
 

@@ -74,8 +74,8 @@ fn has_gaps(reader: &LogReader, start: Offset, end: Offset) -> Result<bool, Trun
     Ok(has_gaps)
 }
 
-/// Returns whether a log of `__consumer_offsets` predates its snapshot. A snapshot that is taken over the Kafka protocol
-/// writes the whole log itself.
+/// Returns whether a log of `__consumer_offsets` predates its snapshot. A snapshot that is taken over the Kafka
+/// protocol writes the whole log itself.
 fn has_group_history(reader: &LogReader, snapshot_time: Timestamp) -> Result<bool, TruncateToTimeError> {
     Ok(reader.end_at(snapshot_time)?.unwrap_or(reader.log_end_offset()) > 0)
 }

@@ -17,6 +17,7 @@ use std::path::Path;
 use std::{fmt, io};
 
 use serde::{Deserialize, Serialize};
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::{NodeId, Offset, Timestamp, TopicPartition};
 use strandline_config::{ConfigScope, ConfigValues, find};
 use strandline_log::fs::{DirEntry, FileSystem, FsyncMode, OpenMode, SharedFs, read_file, replace_file};
@@ -141,7 +142,7 @@ pub(super) fn files(fs: &dyn FileSystem, root: &Path) -> Result<Vec<String>, Cop
 
 fn checksum(fs: &dyn FileSystem, path: &Path) -> Result<u32, CopyError> {
     let bytes = read_file(fs, path, MAX_LEN).map_err(CopyError::file(path))?;
-    Ok(crc32c::crc32c(&bytes.unwrap_or_default()))
+    Ok(crc32c(&bytes.unwrap_or_default()))
 }
 
 /// Fsyncs all files of a complete log directory, and writes `manifest` with their sizes and checksums.
@@ -186,7 +187,7 @@ pub struct SnapshotSize {
 impl Manifest {
     fn checksum(&self) -> u32 {
         // Serializing these fields cannot fail.
-        crc32c::crc32c(&serde_json::to_vec(&Manifest { crc: None, ..self.clone() }).unwrap_or_default())
+        crc32c(&serde_json::to_vec(&Manifest { crc: None, ..self.clone() }).unwrap_or_default())
     }
 
     /// Returns the subdirectories that contain the snapshot's files.

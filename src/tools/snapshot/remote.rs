@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use futures_util::{StreamExt, TryStreamExt};
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::{Offset, TopicPartition};
 use strandline_log::fs::{FileSystem, OpenMode, remove_if_exists, share_or_copy};
 use strandline_log::{AbortedTxn, partition_metadata};
@@ -227,7 +228,7 @@ impl Download<'_> {
         let path = segment_path(self.earlier_dir.as_ref()?, segment.start, "log");
         let is_whole = strandline_tiered::names::end_of(&segment.object) == Some(segment.end);
         let bytes = super::verify::mapped(self.fs, &path).ok()?;
-        (is_whole && bytes.len() as u64 == segment.bytes && crc32c::crc32c(&bytes) == crc).then_some(path)
+        (is_whole && bytes.len() as u64 == segment.bytes && crc32c(&bytes) == crc).then_some(path)
     }
 
     async fn download_batches(&self, segment: &RemoteSegment, path: &Path) -> Result<(), CopyError> {

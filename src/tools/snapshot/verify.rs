@@ -9,6 +9,7 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+use strandline_common::checksum::crc32c_append;
 use strandline_common::ids::Offset;
 use strandline_controller::read_metadata;
 use strandline_log::fs::{FileSystem, OpenMode, SharedFs};
@@ -47,7 +48,7 @@ impl Headers {
             let offset = batch.base_offset().to_be_bytes();
             let epoch = batch.partition_leader_epoch().to_be_bytes();
             let fields: [&[u8]; 3] = [&offset, &epoch, &batch.crc().to_be_bytes()];
-            headers.crc = fields.into_iter().fold(headers.crc, crc32c::crc32c_append);
+            headers.crc = fields.into_iter().fold(headers.crc, crc32c_append);
             headers.end = Some(batch.next_offset());
         }
         Ok(headers)

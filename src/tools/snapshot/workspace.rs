@@ -12,6 +12,7 @@
 
 use std::path::{Path, PathBuf};
 
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Uuid;
 use strandline_log::fs::{FileLock, FileSystem, SharedFs};
 use strandline_log::ownership::{is_system_entry, move_tree};
@@ -128,7 +129,7 @@ impl Workspace {
     pub fn beside(fs: &SharedFs, path: &Path) -> Result<Workspace, CopyError> {
         let parent = parent(path);
         let name = path.file_name().unwrap_or_default();
-        let prefix = format!(".strandline-{:08x}-", crc32c::crc32c(name.as_encoded_bytes()));
+        let prefix = format!(".strandline-{:08x}-", crc32c(name.as_encoded_bytes()));
 
         fs.create_dir_all(parent).map_err(CopyError::file(parent))?;
         for entry in fs.list(parent).map_err(CopyError::file(parent))? {

@@ -22,6 +22,7 @@
 use std::fmt;
 
 use bytes::Bytes;
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 
 use super::compression::{Codec, Compression};
@@ -282,7 +283,7 @@ impl<'a> Batch<'a> {
     /// Computes the CRC-32C of the bytes.
     #[inline]
     pub fn compute_crc(&self) -> u32 {
-        crc_fast::crc32_iscsi(&self.bytes[ATTRIBUTES_AT..])
+        crc32c(&self.bytes[ATTRIBUTES_AT..])
     }
 
     /// Checks the CRC.
@@ -471,7 +472,7 @@ pub(super) fn put(bytes: &mut [u8], at: usize, value: &[u8]) {
 
 /// Computes the CRC and writes it into the header.
 pub(super) fn seal(batch: &mut [u8]) {
-    let crc = crc_fast::crc32_iscsi(&batch[ATTRIBUTES_AT..]);
+    let crc = crc32c(&batch[ATTRIBUTES_AT..]);
     put(batch, CRC_AT, &crc.to_be_bytes());
 }
 
@@ -486,15 +487,6 @@ mod tests {
             builder.append(7, None, Some(value.as_bytes()), std::iter::empty());
         }
         builder.build().unwrap()
-    }
-
-    #[test]
-    fn checksum_matches_crc32c_at_any_length_and_alignment() {
-        let bytes: Vec<u8> = (0..70_000u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        for (start, length) in (0..2_000).chain([16_384, 65_537]).map(|length| (length % 67, length)) {
-            let part = &bytes[start..start + length];
-            assert_eq!(crc_fast::crc32_iscsi(part), crc32c::crc32c(part), "{length} bytes at {start}");
-        }
     }
 
     #[test]

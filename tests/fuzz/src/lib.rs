@@ -79,7 +79,7 @@ pub fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
 pub fn seal_snapshot(bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     if let Some((head, body)) = bytes.split_at_mut_checked(6) {
-        head[2..].copy_from_slice(&crc32c::crc32c(body).to_be_bytes());
+        head[2..].copy_from_slice(&strandline_common::checksum::crc32c(body).to_be_bytes());
     }
     bytes
 }

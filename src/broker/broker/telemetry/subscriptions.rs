@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use regex::Regex;
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Uuid;
 use strandline_config::ConfigValues;
 use strandline_config::client_metrics::{self as key, ClientMatchAttribute};
@@ -135,7 +136,7 @@ impl ClientMetricsSubscriptions {
 
         // The subscription id combines the settings with the client's instance id, so that it changes with the
         // settings, and every broker computes the same id without storing it.
-        let crc = crc32c::crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
+        let crc = crc32c(format!("{metrics:?}{interval_ms}").as_bytes());
         let id = u128::from_be_bytes(instance.0);
         let hash = (id ^ id >> 32 ^ id >> 64 ^ id >> 96) as u32;
         RequestedClientMetrics { subscription_id: (crc ^ hash) as i32, interval_ms, metrics }

@@ -6,6 +6,7 @@ use std::io::{self, IoSlice};
 use std::path::Path;
 
 use proptest::prelude::*;
+use strandline_common::checksum::crc32c;
 use strandline_log::fs::memory::MemoryFs;
 use strandline_log::fs::{FileSystem, FsyncMode, OpenMode, RemoteFs, read_file, replace_file};
 
@@ -61,7 +62,7 @@ fn state(fs: &dyn FileSystem, dir: &Path) -> State {
             found.insert(entry.name, None);
         } else {
             let bytes = read_file(fs, &path, usize::MAX).unwrap().unwrap();
-            found.insert(entry.name, Some((bytes.len(), crc32c::crc32c(&bytes))));
+            found.insert(entry.name, Some((bytes.len(), crc32c(&bytes))));
         }
     }
     found

@@ -15,6 +15,7 @@
 //! round before a valid one is therefore damage.
 
 use bytes::{Buf, BufMut, Bytes};
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Offset;
 
 use crate::ownership::{is_number, parse_partition};
@@ -92,7 +93,7 @@ pub fn finish_round(round: &mut [u8], file_id: u64) {
     round[..8].copy_from_slice(&file_id.to_be_bytes());
     round[12..16].copy_from_slice(&len.to_be_bytes());
 
-    let crc = crc32c::crc32c(&round[12..]);
+    let crc = crc32c(&round[12..]);
     round[8..12].copy_from_slice(&crc.to_be_bytes());
 }
 
@@ -127,7 +128,7 @@ fn round_body(mut bytes: Bytes) -> Option<Bytes> {
     let crc = bytes.try_get_u32().ok()?;
     let len = bytes.clone().try_get_u32().ok()? as usize;
     let covered = take(&mut bytes, len.checked_add(4)?)?;
-    (crc32c::crc32c(&covered) == crc).then(|| covered.slice(4..))
+    (crc32c(&covered) == crc).then(|| covered.slice(4..))
 }
 
 fn decode_entries(mut body: Bytes, contents: &mut JournalContents) -> Option<()> {

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::path::Path;
 
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Uuid;
 
 use super::*;
@@ -117,7 +118,7 @@ fn formatting_rejects_a_users_file_with_a_reserved_name() {
         check(name, b"").unwrap();
     }
 
-    let reserve = crc32c::crc32c(&0u32.to_le_bytes()).to_le_bytes();
+    let reserve = crc32c(&0u32.to_le_bytes()).to_le_bytes();
     check(".disk-reserve", &reserve).unwrap();
     check(".lock", b"4711").unwrap();
     check("model-checkpoint", b"mine").unwrap();

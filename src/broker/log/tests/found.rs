@@ -4,6 +4,8 @@ use std::io::IoSlice;
 use std::path::Path;
 use std::sync::Arc;
 
+use strandline_common::checksum::crc32c;
+
 use super::*;
 use crate::fs::memory::MemoryFs;
 use crate::fs::{FileSystem, OpenMode};
@@ -63,7 +65,7 @@ fn batch_past_the_log_end_does_not_change_producer_state() {
     let mut bytes = vec![0; file.len().unwrap() as usize];
     file.read_at(0, &mut bytes).unwrap();
     bytes[23..27].copy_from_slice(&1_000_000i32.to_be_bytes());
-    let crc = crc32c::crc32c(&bytes[21..]);
+    let crc = crc32c(&bytes[21..]);
     bytes[17..21].copy_from_slice(&crc.to_be_bytes());
     file.write_at(0, &mut [IoSlice::new(&bytes)]).unwrap();
     fs.remove_file(Path::new("/flights-0/00000000000000000001.snapshot")).unwrap();
@@ -89,7 +91,7 @@ fn edit(fs: &MemoryFs, name: &str, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn reseal(batch: &mut [u8]) {
-    let crc = crc32c::crc32c(&batch[21..]);
+    let crc = crc32c(&batch[21..]);
     batch[17..21].copy_from_slice(&crc.to_be_bytes());
 }
 

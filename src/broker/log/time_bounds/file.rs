@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut};
+use strandline_common::checksum::crc32c;
 use strandline_common::ids::Offset;
 
 use super::{BLOCK_BYTES, BLOCK_OFFSETS, TimeBlock};
@@ -92,7 +93,7 @@ fn fingerprint(segment: &Segment) -> u32 {
             bytes.put_i32(entry.epoch);
         }
     }
-    crc32c::crc32c(&bytes)
+    crc32c(&bytes)
 }
 
 fn encode(segments: &[Arc<Segment>]) -> Vec<u8> {
@@ -105,12 +106,12 @@ fn encode(segments: &[Arc<Segment>]) -> Vec<u8> {
         body.put_u32(blocks.len() as u32);
         body.extend(blocks.iter().flat_map(TimeBlock::encode));
     }
-    [&crc32c::crc32c(&body).to_be_bytes()[..], &body].concat()
+    [&crc32c(&body).to_be_bytes()[..], &body].concat()
 }
 
 /// Returns `None` if the file is damaged or has another version.
 fn decode(mut bytes: &[u8]) -> Option<Vec<SavedSegment>> {
-    if bytes.try_get_u32().ok()? != crc32c::crc32c(bytes) || bytes.try_get_u16().ok()? != VERSION {
+    if bytes.try_get_u32().ok()? != crc32c(bytes) || bytes.try_get_u16().ok()? != VERSION {
         return None;
     }
 

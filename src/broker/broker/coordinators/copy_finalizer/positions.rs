@@ -104,8 +104,8 @@ impl ClusterSnapshotRecovery<'_> {
             let later_commits =
                 copy.as_of.into_iter().flat_map(|as_of| &as_of.later_commits).filter(|(key, _)| is_first_commit(key));
 
-            // If the copy may lack a group's earlier commit, its later commit could skip records. A job's position is in
-            // its state topic.
+            // If the copy may lack a group's earlier commit, its later commit could skip records. A job's position is
+            // in its state topic.
             let loss_cause = copy.as_of.and_then(|as_of| as_of.missing_commits_cause(&partition));
             let is_lossy = loss_cause.is_some();
             let (uncertain_commits, later_commits): (Vec<_>, Vec<_>) = later_commits
@@ -188,7 +188,7 @@ impl ClusterSnapshotRecovery<'_> {
                 let restored_state = at_restore_time.as_ref().and_then(|at_restore_time| at_restore_time.state(key));
                 let mut snapshot = state.replaced_by(restored_state.unwrap_or(state), end, self.now);
                 if restore_offset.is_some() && restored_state.is_none() {
-                    // The state may not have existed at the restore time, and the restored group is at an earlier epoch.
+                    // The state may be newer than the restore time, and the restored group is at an earlier epoch.
                     snapshot.state_epoch = 0;
                 }
 
