@@ -3,10 +3,13 @@
 import contextlib
 import json
 import re
+import ssl
 import threading
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, unquote, urlsplit
+
+_METADATA_TTL = "x-aws-ec2-metadata-token-ttl-seconds"
 
 
 class MemoryS3(ThreadingHTTPServer):
@@ -14,9 +17,13 @@ class MemoryS3(ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self) -> None:
+    def __init__(self, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
-        self.url = f"http://127.0.0.1:{self.server_address[1]}"
+        if tls is not None:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.url = f"{'http' if tls is None else 'https'}://127.0.0.1:{self.server_address[1]}"
+        #: The number of requests for instance metadata.
+        self.metadata_requests = 0
         self.objects: dict[str, bytes] = {}
         #: The access key ID and the region of each request.
         self.signers: list[tuple[str, str]] = []
@@ -37,15 +44,27 @@ class _Handler(BaseHTTPRequestHandler):
     def serve(self) -> None:
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         with self.server.lock:
-            status, content = (
-                self.credentials() or self.sso() or self.rejection() or self.role(body) or self.execute(body)
-            )
+            login = self.instance_metadata() or self.credentials() or self.sso()
+            status, content = login or self.rejection() or self.role(body) or self.execute(body)
         self.send_response_only(status)
         self.send_header("Content-Length", str(len(content)))
         self.send_header("ETag", "1")
+        if ttl := self.headers[_METADATA_TTL]:
+            self.send_header(_METADATA_TTL, ttl)
         with contextlib.suppress(ConnectionError):
             self.end_headers()
             self.wfile.write(b"" if self.command == "HEAD" else content)
+
+    def instance_metadata(self) -> tuple[int, bytes] | None:
+        """Serve `/latest/` like the instance metadata service, whose access key ID is `machine`."""
+        if not self.path.startswith("/latest/"):
+            return None
+        self.server.metadata_requests += 1
+        if not self.path.endswith("/machine"):
+            # This is both the session token and the name of the instance's role.
+            return 200, b"machine"
+        key = {"Code": "Success", "AccessKeyId": "machine", "SecretAccessKey": "fake", "Token": "fake"}
+        return 200, json.dumps({**key, "Expiration": "2099-01-01T00:00:00Z"}).encode()
 
     def credentials(self) -> tuple[int, bytes] | None:
         """Serve `/credentials` like a container credential endpoint, deriving the access key ID from the token."""
@@ -120,9 +139,9 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @contextlib.contextmanager
-def memory_s3() -> Iterator[MemoryS3]:
+def memory_s3(tls: ssl.SSLContext | None = None) -> Iterator[MemoryS3]:
     """Run the server."""
-    with MemoryS3() as server:
+    with MemoryS3(tls) as server:
         serving = threading.Thread(target=server.serve_forever, args=(0.05,))
         serving.start()
         try:

@@ -3,6 +3,8 @@
 import hashlib
 import json
 import os
+import ssl
+import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -36,6 +38,7 @@ def s3(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryS3]:
         monkeypatch.setenv("AWS_ENDPOINT_URL", server.url)
         # If deltalake ever gets no credentials, its fallback must stay on loopback too.
         monkeypatch.setenv("AWS_METADATA_ENDPOINT", server.url)
+        monkeypatch.setenv("AWS_EC2_METADATA_SERVICE_ENDPOINT", server.url)
         yield server
 
 
@@ -127,6 +130,74 @@ def test_an_sso_profile_uses_the_token_of_the_last_login(s3: MemoryS3) -> None:
     cache.write_text(json.dumps({"accessToken": "login", "expiresAt": "2099-01-01T00:00:00Z"}))
     sl.Cluster(URL).close()
     assert set(s3.signers) == {("reader-for-login", "us-east-1")}
+
+
+ROLE = "role_arn = arn:aws:iam::123456789012:role/writer"
+
+
+@pytest.mark.parametrize("profiles", ["[default]", f"[default]\n{ROLE}\nsource_profile = base\n[profile base]"])
+def test_a_profile_uses_instance_metadata_only_with_machine_identity(
+    s3: MemoryS3, monkeypatch: pytest.MonkeyPatch, profiles: str
+) -> None:
+    # Both clients that can request instance metadata are directed to the mock.
+    monkeypatch.delenv("AWS_EC2_METADATA_DISABLED")
+    options = {"aws_metadata_endpoint": s3.url}
+    (Path.home() / ".aws/config").write_text(f"{profiles}\n{ROLE}\ncredential_source = Ec2InstanceMetadata\n")
+    with pytest.raises(ValueError, match="Ec2InstanceMetadata: set machine_identity=true"):
+        DeltaOptions(URL, options)
+    assert s3.metadata_requests == 0
+
+    resolved = DeltaOptions(URL, {**options, "machine_identity": "true"}).current() or {}
+    assert resolved["aws_access_key_id"] == "writer-for-" * profiles.count("[") + "machine"
+
+
+@pytest.mark.skipif(sys.platform == "win32", reason="the fake CLI is a shell script")
+def test_an_aws_login_profile_gets_its_credentials_from_the_cli(s3: MemoryS3, monkeypatch: pytest.MonkeyPatch) -> None:
+    (Path.home() / ".aws/config").write_text("[default]\nlogin_session = arn:aws:iam::123456789012:user/ada\n")
+    monkeypatch.setenv("PATH", str(Path.home()))
+    with pytest.raises(KafkaStorageError, match="must be on the PATH"):
+        sl.Cluster(URL)
+
+    cli = Path.home() / "aws"
+    cli.write_text("#!/bin/sh\necho 'the session has expired' >&2; exit 1")
+    cli.chmod(0o755)
+    with pytest.raises(KafkaStorageError, match="the session has expired; run `aws login --profile default`"):
+        sl.Cluster(URL)
+
+    output = json.dumps({"Version": 1, "AccessKeyId": "ada", "SecretAccessKey": "fake", "SessionToken": "session"})
+    arguments = "configure export-credentials --format process --profile=default"
+    cli.write_text(f"#!/bin/sh\n[ \"$*\" = '{arguments}' ] && echo '{output}'")
+    sl.Cluster(URL).close()
+    assert set(s3.signers) == {("ada", "us-east-1")}
+    assert (DeltaOptions(URL, {}).current() or {})["aws_session_token"] == "session"
+
+
+@pytest.mark.parametrize("source", ["environment", "profile"])
+def test_a_ca_bundle_is_trusted_for_the_store_and_for_roles(monkeypatch: pytest.MonkeyPatch, source: str) -> None:
+    certificate = Path.home() / "certificate.pem"
+    key = Path.home() / "key.pem"
+    extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"]
+    command = ["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=store", *extensions]
+    subprocess.run([*command, "-keyout", key, "-out", certificate], check=True, capture_output=True)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(certificate, key)
+
+    def configure(bundle: Path) -> None:
+        setting = f"ca_bundle = {bundle}" if source == "profile" else ""
+        (Path.home() / ".aws/config").write_text(f"[default]\n{ROLE}\nsource_profile = personal\n{setting}\n")
+        if source == "environment":
+            monkeypatch.setenv("AWS_CA_BUNDLE", str(bundle))
+
+    write_profile("ada", "personal")
+    with memory_s3(tls) as server:
+        monkeypatch.setenv("AWS_ENDPOINT_URL", server.url)
+        configure(key)
+        with pytest.raises(ValueError, match="is not a PEM file of certificates: correct AWS_CA_BUNDLE"):
+            DeltaOptions(URL, {})
+
+        configure(certificate)
+        sl.Cluster(URL).close()
+        assert set(server.signers) == {("writer-for-ada", "us-east-1")}
 
 
 def test_a_delta_export_uses_a_credential_process(s3: MemoryS3) -> None:

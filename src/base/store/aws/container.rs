@@ -6,6 +6,7 @@ use std::time::Duration;
 use reqwest::Url;
 use serde_json::Value;
 
+use super::ca_bundle::CaBundle;
 use super::refresh::LoadedCredentials;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,15 +30,14 @@ pub(super) fn parse_uri(text: &str) -> Result<Url, String> {
 }
 
 /// Requests credentials. Must be called on one of the runtime's blocking threads.
-pub(super) fn load(url: &Url, token: Option<&str>) -> Result<LoadedCredentials, String> {
-    let response = tokio::runtime::Handle::current().block_on(request(url, token));
+pub(super) fn load(url: &Url, token: Option<&str>, ca_bundle: &CaBundle) -> Result<LoadedCredentials, String> {
+    let response = tokio::runtime::Handle::current().block_on(request(url, token, ca_bundle));
     let loaded = response.map_err(|error| error.without_url().to_string()).and_then(|body| parse(&body));
     loaded.map_err(|reason| format!("cannot get credentials from AWS_CONTAINER_CREDENTIALS_FULL_URI: {reason}"))
 }
 
-async fn request(url: &Url, token: Option<&str>) -> reqwest::Result<bytes::Bytes> {
-    let builder = reqwest::Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none());
-    let mut request = builder.timeout(TIMEOUT).build()?.get(url.clone());
+async fn request(url: &Url, token: Option<&str>, ca_bundle: &CaBundle) -> reqwest::Result<bytes::Bytes> {
+    let mut request = ca_bundle.client_builder().no_proxy().timeout(TIMEOUT).build()?.get(url.clone());
     if let Some(token) = token {
         request = request.header("authorization", token);
     }

@@ -1,5 +1,7 @@
 //! The S3 client and its credentials.
 
+mod ca_bundle;
+mod cli_login;
 mod container;
 mod profile;
 mod refresh;
@@ -19,7 +21,8 @@ use crate::http::StoreHttpConnector;
 use crate::settings::{CloudClientSettings, S3};
 use crate::tokens::ReplaceableTokens;
 use crate::{ObjectStoreOptions, OpenStoreError};
-use profile::AwsConfigPaths;
+use ca_bundle::CaBundle;
+use profile::{AwsConfigPaths, AwsProfile};
 use refresh::{CredentialReloadPolicy, LoadedCredentials, RefreshingCredentials};
 use source::CredentialSource;
 
@@ -42,26 +45,9 @@ impl S3Client {
         let requested_profile = requested_profile.or_else(|| options.variable("AWS_DEFAULT_PROFILE"));
         let profile_name = requested_profile.as_deref().unwrap_or("default");
 
-        // Credentials in the settings take precedence. The profile then supplies only a missing region.
-        let source = match source::from_settings(&settings, options.allows_machine_identity()) {
-            Some(source) => {
-                if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
-                    match files.read(profile_name) {
-                        Ok(profile) => {
-                            let region = profile.as_ref().and_then(|profile| profile.get("region"));
-                            settings.set_default(Key::Region, region);
-                        }
-                        Err(error) => tracing::warn!(error, "ignoring the AWS profile's region: set aws_region"),
-                    }
-                }
-                source
-            }
-            None => {
-                let profile = files.read(profile_name).map_err(no_keys)?;
-                source::from_profile(&mut settings, requested_profile.as_deref(), profile.as_ref()).map_err(no_keys)?
-            }
-        };
-
+        let profile = files.read(profile_name);
+        let source = choose_source(&mut settings, options, requested_profile.as_deref(), &profile).map_err(no_keys)?;
+        let ca_bundle = read_ca_bundle(url, options, profile.ok().flatten().as_ref())?;
         complete_endpoint_settings(&mut settings, url);
 
         let provider = match source.clone() {
@@ -70,15 +56,21 @@ impl S3Client {
             CredentialSource::ProfileProvider => {
                 let name = profile_name.to_owned();
                 let region = settings.get(Key::Region).unwrap_or_default().to_owned();
+                let options = options.clone();
+                let ca_bundle = ca_bundle.clone();
                 let load = move || {
-                    files.read(&name)?.ok_or_else(|| format!("AWS profile {name:?} was removed"))?.log_in(&region)
+                    let profile = files.read(&name)?.ok_or_else(|| format!("AWS profile {name:?} was removed"))?;
+                    // The profile may have changed since the store was opened.
+                    profile.check_machine_identity(&options)?;
+                    profile.log_in(&region, &ca_bundle)
                 };
                 Some(RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load))
             }
             CredentialSource::ContainerEndpoint(uri) => {
                 let uri = container::parse_uri(&uri).map_err(no_keys)?;
                 let token = options.variable("AWS_CONTAINER_AUTHORIZATION_TOKEN");
-                let load = move || container::load(&uri, token.as_deref());
+                let ca_bundle = ca_bundle.clone();
+                let load = move || container::load(&uri, token.as_deref(), &ca_bundle);
                 Some(RefreshingCredentials::new(CredentialReloadPolicy::WhenRejected, SystemClock::shared(), load))
             }
             // `object_store` implements these.
@@ -92,7 +84,7 @@ impl S3Client {
         let mut builder = AmazonS3Builder::new()
             .with_url(url)
             .with_retry(options.retries())
-            .with_client_options(options.client_options())
+            .with_client_options(ca_bundle.add_to_store(options.client_options()))
             .with_http_connector(StoreHttpConnector::new(options));
         for (key, value) in settings.iter() {
             builder = builder.with_config(key, value);
@@ -141,6 +133,49 @@ impl fmt::Debug for S3Client {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("S3Client").finish_non_exhaustive()
     }
+}
+
+/// Chooses the source of the credentials, and merges the profile into `settings`. Credentials in the settings take
+/// precedence, and the profile then supplies only a missing region.
+fn choose_source(
+    settings: &mut CloudClientSettings<Key>,
+    options: &ObjectStoreOptions,
+    requested_profile: Option<&str>,
+    profile: &Result<Option<AwsProfile>, String>,
+) -> Result<CredentialSource, String> {
+    let selected = source::from_settings(settings, options.allows_machine_identity());
+    let assumes_role = selected == Some(CredentialSource::InstanceMetadata)
+        && matches!(profile, Ok(Some(profile)) if profile.uses_instance_metadata());
+
+    let Some(source) = selected.filter(|_| !assumes_role) else {
+        let profile = profile.as_ref().map_err(String::clone)?.as_ref();
+        profile.map_or(Ok(()), |profile| profile.check_machine_identity(options))?;
+        return source::from_profile(settings, requested_profile, profile);
+    };
+
+    if !settings.has(Key::Region) && !settings.has(Key::DefaultRegion) {
+        match profile {
+            Ok(profile) => {
+                settings.set_default(Key::Region, profile.as_ref().and_then(|profile| profile.get("region")))
+            }
+            Err(error) => tracing::warn!(error, "ignoring the AWS profile's region: set aws_region"),
+        }
+    }
+    Ok(source)
+}
+
+fn read_ca_bundle(
+    url: &str,
+    options: &ObjectStoreOptions,
+    profile: Option<&AwsProfile>,
+) -> Result<CaBundle, OpenStoreError> {
+    let path = options.variable("AWS_CA_BUNDLE").or_else(|| Some(profile?.get("ca_bundle")?.to_owned()));
+    let Some(path) = path else { return Ok(CaBundle::default()) };
+    CaBundle::read(&path).map_err(|problem| {
+        let message = format!("{problem}: correct AWS_CA_BUNDLE, or ca_bundle in the AWS profile");
+        let source = object_store::Error::Generic { store: "S3", source: message.into() };
+        OpenStoreError::Refused { url: url.to_owned(), source }
+    })
 }
 
 /// Derives the endpoint and region settings that `object_store` needs from those that were given.

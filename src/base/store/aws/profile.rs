@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aws_config::Region;
-use aws_config::profile::{ProfileFileCredentialsProvider, ProfileSet};
+use aws_config::profile::{Profile, ProfileFileCredentialsProvider, ProfileSet};
 use aws_config::provider_config::ProviderConfig;
 use aws_credential_types::provider::ProvideCredentials;
 use aws_runtime::env_config::file::{EnvConfigFileKind, EnvConfigFiles};
@@ -16,13 +16,16 @@ use futures_util::FutureExt;
 use object_store::aws::AwsCredential;
 use strandline_common::clock::SystemClock;
 
+use super::ca_bundle::CaBundle;
+use super::cli_login;
 use super::refresh::LoadedCredentials;
 use super::sdk_client::sdk_client;
+use crate::ObjectStoreOptions;
 
 /// How long obtaining credentials may take. A `credential_process` may have to wait for an interactive login.
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The settings with which a profile obtains credentials instead of containing them.
-const PROVIDERS: [&str; 4] = ["role_arn", "sso_session", "sso_start_url", "credential_process"];
+const PROVIDERS: [&str; 5] = ["role_arn", "sso_session", "sso_start_url", "login_session", "credential_process"];
 
 /// The locations of the shared files.
 #[derive(Debug, Clone, Default)]
@@ -125,7 +128,7 @@ impl AwsProfile {
         for_s3.map(String::as_str).or_else(|| self.get("endpoint_url"))
     }
 
-    /// Returns whether the profile uses a role, SSO or a process.
+    /// Returns whether the profile uses a role, SSO, `aws login` or a process.
     pub(super) fn has_provider(&self) -> bool {
         PROVIDERS.iter().any(|setting| self.get(setting).is_some())
     }
@@ -139,29 +142,76 @@ impl AwsProfile {
         })
     }
 
+    /// Returns the profile at the end of the chain of `source_profile` settings, which supplies the first credentials.
+    /// Returns `None` if the chain is broken, or ends at an access key.
+    fn base_profile(&self) -> Option<&Profile> {
+        let mut profile = self.profiles.get_profile(&self.name)?;
+        // The bound ends a cycle, which `aws-config` reports.
+        for _ in self.profiles.profiles() {
+            let Some(source) = profile.get("role_arn").and(profile.get("source_profile")) else { break };
+            profile = self.profiles.get_profile(source)?;
+            if profile.get("aws_access_key_id").is_some() && profile.get("aws_secret_access_key").is_some() {
+                return None;
+            }
+        }
+        Some(profile)
+    }
+
+    /// Returns whether the profile assumes a role with credentials from instance metadata.
+    pub(super) fn uses_instance_metadata(&self) -> bool {
+        let source = self.base_profile().and_then(|base| base.get("credential_source"));
+        source.is_some_and(|source| source.eq_ignore_ascii_case("Ec2InstanceMetadata"))
+    }
+
+    /// Fails if the profile uses instance metadata, but `options` do not allow that.
+    pub(super) fn check_machine_identity(&self, options: &ObjectStoreOptions) -> Result<(), String> {
+        if self.uses_instance_metadata() && !options.allows_machine_identity() {
+            return Err(format!(
+                "AWS profile {:?} has credential_source = Ec2InstanceMetadata: set machine_identity=true to use \
+                 instance metadata",
+                self.name
+            ));
+        }
+        Ok(())
+    }
+
     /// Obtains credentials from the profile's provider. Must be called on one of the runtime's blocking threads.
-    pub(super) fn log_in(&self, region: &str) -> Result<LoadedCredentials, String> {
+    pub(super) fn log_in(&self, region: &str, ca_bundle: &CaBundle) -> Result<LoadedCredentials, String> {
+        let name = &self.name;
+        let login_profile = self.base_profile().filter(|base| base.get("login_session").is_some());
+        let loading = async {
+            match login_profile {
+                Some(_) => cli_login::export_credentials(name).await,
+                None => self.load_with_sdk(region, ca_bundle).await,
+            }
+        };
+        let loaded = tokio::runtime::Handle::current().block_on(async {
+            tokio::select! {
+                loaded = loading => loaded,
+                () = SystemClock::shared().sleep(TIMEOUT) => Err(format!("no result within {} s", TIMEOUT.as_secs())),
+            }
+        });
+
+        let advice = if let Some(profile) = login_profile {
+            format!("; run `aws login --profile {}`", profile.name())
+        } else if self.get("sso_session").or(self.get("sso_start_url")).is_some() {
+            format!("; run `aws sso login --profile {name}`")
+        } else {
+            String::new()
+        };
+        loaded.map_err(|reason| format!("cannot get the credentials of AWS profile {name:?}: {reason}{advice}"))
+    }
+
+    async fn load_with_sdk(&self, region: &str, ca_bundle: &CaBundle) -> Result<LoadedCredentials, String> {
         let region = Some(Region::new(region.to_owned()));
-        let config = ProviderConfig::without_region().with_region(region).with_http_client(sdk_client());
+        let config =
+            ProviderConfig::without_region().with_region(region).with_http_client(sdk_client(ca_bundle.clone()));
         let provider = ProfileFileCredentialsProvider::builder()
             .configure(&config)
             .profile_files(self.files.clone())
             .profile_name(&self.name)
             .build();
-
-        let loading = async {
-            tokio::select! {
-                loaded = provider.provide_credentials() => Some(loaded),
-                () = SystemClock::shared().sleep(TIMEOUT) => None,
-            }
-        };
-        let name = &self.name;
-        let uses_sso = self.get("sso_session").or(self.get("sso_start_url")).is_some();
-        let advice = if uses_sso { format!("; run `aws sso login --profile {name}`") } else { String::new() };
-        let failure = |reason: String| format!("cannot get the credentials of AWS profile {name:?}: {reason}{advice}");
-        let loaded = tokio::runtime::Handle::current().block_on(loading);
-        let loaded = loaded.ok_or_else(|| failure(format!("no result within {} s", TIMEOUT.as_secs())))?;
-        let credentials = loaded.map_err(|error| failure(describe(&error)))?;
+        let credentials = provider.provide_credentials().await.map_err(|error| describe(&error))?;
 
         let credential = AwsCredential {
             key_id: credentials.access_key_id().to_owned(),

@@ -27,14 +27,14 @@ pub(super) struct LoadedCredentials {
 }
 
 impl LoadedCredentials {
-    /// Reads the response of a container credentials endpoint.
+    /// Reads the response of a container credentials endpoint, or the output of the AWS CLI.
     pub(super) fn from_json(document: &serde_json::Value) -> Result<LoadedCredentials, String> {
         let optional = |name: &str| document[name].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
         let required = |name: &str| optional(name).ok_or_else(|| format!("its output is missing {name}"));
         let credential = AwsCredential {
             key_id: required("AccessKeyId")?,
             secret_key: required("SecretAccessKey")?,
-            token: optional("Token"),
+            token: optional("Token").or_else(|| optional("SessionToken")),
         };
         let parse_time = |text: String| datetime::parse(&text).ok_or("its Expiration is not an ISO 8601 timestamp");
         let expires_at = optional("Expiration").map(parse_time).transpose()?;

@@ -8,23 +8,28 @@ use aws_smithy_runtime_api::client::http::{
 use aws_smithy_runtime_api::client::orchestrator::{HttpRequest, HttpResponse};
 use aws_smithy_runtime_api::client::result::ConnectorError;
 
-pub(super) fn sdk_client() -> SharedHttpClient {
-    http_client_fn(|_, _| SharedHttpConnector::new(ReqwestConnector))
+use super::ca_bundle::CaBundle;
+
+pub(super) fn sdk_client(ca_bundle: CaBundle) -> SharedHttpClient {
+    http_client_fn(move |_, _| SharedHttpConnector::new(ReqwestConnector(ca_bundle.clone())))
 }
 
 #[derive(Debug)]
-struct ReqwestConnector;
+struct ReqwestConnector(CaBundle);
 
 impl HttpConnector for ReqwestConnector {
     fn call(&self, request: HttpRequest) -> HttpConnectorFuture {
-        HttpConnectorFuture::new(async { send(request).await.map_err(ConnectorError::io) })
+        let builder = self.0.client_builder();
+        HttpConnectorFuture::new(async { send(builder, request).await.map_err(ConnectorError::io) })
     }
 }
 
-async fn send(request: HttpRequest) -> Result<HttpResponse, Box<dyn Error + Send + Sync>> {
+async fn send(
+    builder: reqwest::ClientBuilder,
+    request: HttpRequest,
+) -> Result<HttpResponse, Box<dyn Error + Send + Sync>> {
     let request = request.try_into_http1x()?.map(|body| body.bytes().unwrap_or_default().to_vec());
-    let client = reqwest::Client::builder().redirect(reqwest::redirect::Policy::none()).build()?;
-    let response = client.execute(request.try_into()?).await?;
+    let response = builder.build()?.execute(request.try_into()?).await?;
 
     let status = response.status().into();
     let headers = response.headers().clone().try_into()?;

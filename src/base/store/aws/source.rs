@@ -20,7 +20,7 @@ pub(super) enum CredentialSource {
     InstanceMetadata,
     /// An access key in the shared files.
     Profile,
-    /// A profile's role, SSO login or `credential_process`.
+    /// A profile's role, SSO login, `aws login` session or `credential_process`.
     ProfileProvider,
     /// The URI of a container credentials endpoint that has no token file.
     ContainerEndpoint(String),
