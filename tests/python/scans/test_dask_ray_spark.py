@@ -86,7 +86,13 @@ def test_a_password_reaches_dask_workers_but_no_token_plan_or_log(
 
     password = "not-a-secret"
     caplog.set_level(logging.DEBUG, "distributed")
-    options = {"n_workers": 1, "processes": False, "protocol": "tcp", "host": "127.0.0.1", "dashboard_address": ANY_PORT}
+    options = {
+        "n_workers": 1,
+        "processes": False,
+        "protocol": "tcp",
+        "host": "127.0.0.1",
+        "dashboard_address": ANY_PORT,
+    }
     with sl.Cluster(users={"ann": password}) as cluster, sl.connect(**cluster.client_config("ann")) as client:
         fill(cluster, cluster.create_topic("orders", num_partitions=2).name, ROWS[:10])
         scan = client.topic("orders").scan(value_format="json")
