@@ -4,9 +4,6 @@ Each module depends only on the modules listed above it.
 
 | module | what it does |
 |---|---|
-| `batch` | a micro-batch's rows, and why its other records are invalid |
-| `keys` | the keys of rows and tombstones |
-| `specs` | the arguments of these jobs |
 | `target` | the interface that a destination implements, and its checkpoint |
 | `loop` | decides when to write a micro-batch, and what it contains |
 | `runner` | resolves the source, and measures the lag of a checkpoint |

@@ -6,8 +6,8 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from strandline._base.clock import monotonic
-from strandline._delivery.batch import read_all
-from strandline._delivery.keys import record_keys
+from strandline._input.batch import read_all
+from strandline._input.keys import record_keys
 from strandline._jobs import topics
 from strandline._jobs.key_order import KeyOrder
 from strandline._jobs.pace import MicroBatchPace
@@ -99,7 +99,7 @@ class TopicFeed:
         batch = self.target.read(unread)
         if self._key and batch.possible_gaps:
             cursor.check_tombstones(batch.possible_gaps, self._checkpoint.unread_since)
-        if self._key and batch.rows is not None and self._key_order.is_needed:
+        if self._key and batch.rows.num_rows and self._key_order.is_needed:
             batch = batch.without(self._key_order.outdated_mask(record_keys(batch.rows, self._key)))
 
         offsets = cursor.positions | batch.ends
@@ -114,7 +114,7 @@ class TopicFeed:
 
     def _read_keys(self, ranges: Ranges) -> Iterator[RecordKeys]:
         for batch in read_all(self.target.read_keys, ranges):
-            if batch.rows is not None:
+            if batch.rows.num_rows:
                 yield record_keys(batch.rows, self._key)
 
     def lag(self) -> int:

@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
     from strandline._base.clients import Connected
-    from strandline._delivery.specs import DeliverySpec
     from strandline._delivery.target import TableTarget, TopicTarget
+    from strandline._input.specs import DeliverySpec
     from strandline._jobs.cursor import Discontinuity
     from strandline._jobs.watchdog import Obstacle
     from strandline._sql.table_version import Bookmark, TableVersion

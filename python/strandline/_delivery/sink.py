@@ -5,17 +5,18 @@ from __future__ import annotations
 from abc import abstractmethod
 from contextlib import suppress
 from functools import partial
-from itertools import chain, groupby
+from itertools import chain
 from typing import TYPE_CHECKING, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
-from strandline._delivery.batch import OFFSET, PARTITION, InvalidRecord, read_all, visible
 from strandline._delivery.runner import DeliveryRunner
 from strandline._delivery.target import TopicTarget
 from strandline._delivery.text_reader import Reader, chosen_fields, with_formats
+from strandline._input.batch import OFFSET, PARTITION, InvalidRecord, read_all, visible
+from strandline._input.declared import EVENT_COLUMNS, micro_batch_budget, with_originals
 from strandline._jobs.cursor import ONLY_RETAINED
 from strandline._jobs.display import newest_rows
 from strandline._jobs.origins import failovers_in
@@ -25,12 +26,13 @@ from strandline._sql.upstream import upstream_of
 from strandline.errors import PipelineError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Collection, Iterable, Iterator
 
-    from strandline._delivery.batch import Batch, Reason
-    from strandline._delivery.specs import SinkSpec
     from strandline._delivery.target import Checkpoint
     from strandline._delivery.text_reader import TableColumns
+    from strandline._input.batch import Batch, Reason
+    from strandline._input.declared import Rejected
+    from strandline._input.specs import SinkSpec
     from strandline._jobs.topics import Ranges
     from strandline._sql.upstream import Upstream
     from strandline.typing import ValueReading
@@ -90,7 +92,7 @@ class BaseSinkRunner(DeliveryRunner[PipelineStatus]):
         if upstream is not None and upstream.columns:
             return upstream.columns
 
-        change_columns = ["op", "source_time"] if spec.value_format == "debezium" else []
+        change_columns = EVENT_COLUMNS if spec.value_format == "debezium" else ()
         with suppress(errors.KafkaError, ValueError):
             scan = self.client.topic(spec.topic).scan(value_format=cast("ValueReading", spec.value_format))
             return [
@@ -123,7 +125,7 @@ class SinkTarget(TopicTarget):
         """Write all rows, or write none and return why one is invalid. `is_last` means that no more rows follow."""
 
     @abstractmethod
-    def write_rejected(self, records: Iterable[tuple[InvalidRecord, bytes | None]]) -> str:
+    def write_rejected(self, records: Iterable[Rejected]) -> str:
         """Store invalid records with their original values, and return the name of the table that contains them."""
 
     def needs_reset(self, problem: str) -> PipelineError:
@@ -167,15 +169,18 @@ class SinkTarget(TopicTarget):
 
         runner.spec = with_formats(runner.spec, partial(self.cursor.scan, ranges))
         named_columns = self._earlier_named_columns()
-        reader, batch = self._read(ranges, named_columns)
-        self._check_fields(reader)
+        batch = self._read_and_name(ranges, named_columns)
+        self._check_fields(batch)
         self.named_columns = frozenset(named_columns) if runner.spec.columns is None else None
         return batch._replace(possible_gaps=unread)
 
     def read_keys(self, ranges: Ranges) -> Batch:
         """Decode the key columns, and any that `columns` selects."""
-        self.runner.pause(0)
-        return Reader(self.runner.spec, self._table, (), self.cursor.scan).read(ranges)
+        return self._read(ranges, ())
+
+    def _read(self, ranges: Ranges, named_columns: Collection[str]) -> Batch:
+        reader = Reader(self.runner.spec, self.cursor, self.runner.pause, self._table, named_columns)
+        return reader.read(ranges, micro_batch_budget())
 
     def _earlier_named_columns(self) -> set[str]:
         """Return the table's columns that the records before the checkpoint have named."""
@@ -186,42 +191,54 @@ class SinkTarget(TopicTarget):
         named_columns: set[str] = set()
         positions = self.cursor.positions
         ranges = {index: (first, positions.get(index, 0)) for index, (first, _) in self.cursor.log()._ranges.items()}
-        for _ in read_all(lambda unread: self._read(unread, named_columns)[1], ranges):
-            self.runner.pause(0)
+        for batch in read_all(self.read_keys, ranges):
+            named_columns |= {*self.runner.spec.key, *batch.undeclared_fields}.intersection(self._table.writable)
         return named_columns
 
-    def _read(self, ranges: Ranges, named_columns: set[str]) -> tuple[Reader, Batch]:
+    def _read_and_name(self, ranges: Ranges, named_columns: set[str]) -> Batch:
         """Read records as rows, after adding the columns that they name to `named_columns`."""
-        spec = self.runner.spec
         while True:
-            reader = Reader(spec, self._table, named_columns, self.cursor.scan)
-            batch = reader.read(ranges)
-            new_columns = set(self._table.writable).intersection(reader.unmapped_fields) - named_columns
-            if spec.columns is not None or not new_columns:
-                return reader, batch
+            batch = self._read(ranges, named_columns)
+            new_columns = set(self._table.writable).intersection(batch.undeclared_fields) - named_columns
+            if self.runner.spec.columns is not None or not new_columns:
+                return batch
             named_columns |= new_columns
 
     def _check_selected_columns(self) -> bool:
         """Fail if `columns` names a field that the captured table lacks. Return whether that could be checked."""
         if self.runner.spec.columns is None or (upstream := self.runner.upstream()) is None:
             return False
-        if missing := [field for field in chosen_fields(self.runner.spec) if field not in upstream.columns]:
+        if missing := [field for field in chosen_fields(self.runner.spec).values() if field not in upstream.columns]:
             problem = f"the captured table {upstream.title} has no column {missing[0]!r}"
             advice = f"if it was dropped or renamed, change columns=. Its columns are {', '.join(upstream.columns)}"
             raise PipelineError(f"{self.runner.title} has stopped, because {problem}: {advice}")
         return True
 
-    def _check_fields(self, reader: Reader) -> None:
+    def _check_fields(self, batch: Batch) -> None:
         """Fail before a micro-batch that would lose a field, or write nulls for a column that no longer exists."""
-        if self.runner.spec.columns is None:
-            if lacking := self._without_dropped(reader.unmapped_fields):
-                raise reader.lacks_columns(lacking)
-        elif not self._check_selected_columns() and reader.unmapped_fields:
+        spec = self.runner.spec
+        undeclared = list(batch.undeclared_fields)
+        if spec.columns is None:
+            if lacking := self._without_dropped(undeclared):
+                raise self._lacks_columns(lacking)
+        elif not self._check_selected_columns() and undeclared and batch.rows.num_rows:
             # In a topic that is not from a capture, the field may just be rare, so only warn.
-            for field in sorted(reader.empty_fields):
-                others = ", ".join(reader.unmapped_fields[:10])
-                message = f"found no value for the field {field!r} of columns=, but the records have {others}"
-                self.runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
+            for name, field in chosen_fields(spec).items():
+                if batch.rows[name].null_count == batch.rows.num_rows:
+                    others = ", ".join(undeclared[:10])
+                    message = f"found no value for the field {field!r} of columns=, but the records have {others}"
+                    self.runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
+
+    def _lacks_columns(self, fields: list[str]) -> PipelineError:
+        """Return the error for fields that have no target column."""
+        spec = self.runner.spec
+        actions = ", ".join(f"ADD COLUMN {self._table.quote(name)} <type>" for name in fields[:10])
+        advice = f"run ALTER TABLE {self._table.sql_name} {actions}, or choose fields with columns="
+        if spec.value_format != "debezium" and {"before", "after"} <= {*fields}:
+            advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice
+
+        problem = f"records of {spec.topic} have fields that table {spec.table} lacks ({', '.join(fields[:10])})"
+        return PipelineError(f"sink {spec.name!r} has stopped, because {problem}: {advice}")
 
     def _without_dropped(self, fields: list[str]) -> list[str]:
         """Exclude the fields that the captured table has dropped, because later events replace those rows."""
@@ -240,14 +257,14 @@ class SinkTarget(TopicTarget):
         runner = self.runner
         spec = runner.spec
         rows = batch.rows
-        if rows is not None and batch.invalid.num_rows and spec.errors == "raise":
+        if rows.num_rows and batch.invalid.num_rows and spec.errors == "raise":
             # Still write the earlier rows: if the database rejects one of them, that is the first error.
             first = next(batch.invalid_records())
             is_earlier = pc.and_(pc.equal(rows[PARTITION], first.partition), pc.less(rows[OFFSET], first.offset))
             rows = rows.filter(pc.or_(is_earlier, pc.less(rows[PARTITION], first.partition)))
 
         rejected = []
-        for invalid in chain(() if rows is None else self._write_valid_rows(rows), batch.invalid_records()):
+        for invalid in chain(self._write_valid_rows(rows), batch.invalid_records()):
             if spec.errors == "raise":
                 record = f"the record at offset {invalid.offset} of {spec.topic}-{invalid.partition}"
                 problem = invalid.with_advice("write such records to strandline_rejected")
@@ -255,11 +272,11 @@ class SinkTarget(TopicTarget):
             rejected.append(invalid)
 
         if rejected:
-            table = self.write_rejected(self._with_original_values(rejected))
+            table = self.write_rejected(chain.from_iterable(with_originals(self.cursor, rejected)))
             runner.log_once("rejected", f"wrote a rejected record to {table}: {rejected[0].problem}")
-        if rows is not None:
+        if rows.num_rows:
             runner.newest = newest_rows(visible(rows))
-        written = (0 if rows is None else rows.num_rows) + batch.invalid.num_rows - len(rejected)
+        written = rows.num_rows + batch.invalid.num_rows - len(rejected)
         runner.count_on_commit(checkpoint, read=batch.record_count, written=written, rejected=len(rejected))
 
     def _write_valid_rows(self, rows: pa.Table) -> Iterator[InvalidRecord]:
@@ -286,18 +303,3 @@ class SinkTarget(TopicTarget):
                 # Assume that the next invalid row is about as far away as this one was.
                 next_chunk_rows = next_row - after_invalid
                 failed_chunk_end = after_invalid = next_row
-
-    def _with_original_values(self, rejected: list[InvalidRecord]) -> Iterator[tuple[InvalidRecord, bytes | None]]:
-        """Yield each record with its value, or `None` if compaction has removed it.
-
-        The values are read in batches, because they can be far larger than the micro-batch's selected columns.
-        """
-        for partition, group in groupby(sorted(rejected), key=lambda record: record.partition):
-            pending = {record.offset: record for record in group}
-            wanted = pa.array(list(pending))
-            scan = self.cursor.scan({partition: (min(pending), max(pending) + 1)}, columns=["offset", "value"])
-            for batch in scan.to_batches():
-                records = batch.filter(pc.is_in(batch["offset"], wanted))
-                for offset, value in zip(records["offset"].to_pylist(), records["value"], strict=True):
-                    yield pending.pop(offset), value.as_py()
-            yield from ((record, None) for record in pending.values())

@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING, NamedTuple
 
 if TYPE_CHECKING:
-    from strandline._delivery.batch import Batch
+    from strandline._input.batch import Batch
     from strandline._jobs.cursor import InputCursor, SavedEpochs
     from strandline._jobs.topics import Ranges
     from strandline._sql.table_version import Bookmark, Changes, TableVersion

@@ -2,45 +2,31 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import FALSE, null, text
-from strandline._delivery.batch import (
-    DELETED,
-    OFFSET,
-    PARTITION,
-    REASON,
-    TIMESTAMP,
-    Batch,
-    Reason,
-    decoding_errors,
-    flag,
-    flag_null_keys,
-)
-from strandline._delivery.keys import key_fields
+from strandline._base.arrow import null
+from strandline._input.batch import DELETED, Reason, decoding_errors, position_columns, with_column
+from strandline._input.declared import EVENT_COLUMNS, OPERATION, RECORD_KEY, DeclaredInput, as_text
+from strandline._input.job_input import UNLIMITED
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql.tables import quoted
-from strandline.errors import PipelineError
 from strandline.scan import _formats as formats
-from strandline.scan._limited_read import LimitedRead
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
-    from strandline._delivery.specs import SinkSpec
+    from strandline._input.batch import Batch
+    from strandline._input.job_input import Budget, Scanned
+    from strandline._input.specs import SinkSpec
+    from strandline._jobs.cursor import InputCursor
     from strandline._jobs.topics import Ranges
+    from strandline._strandline import NativeScan
     from strandline.scan import Scan
 
-# A micro-batch ends early once its rows reach this size.
-MICRO_BATCH_BYTES = 128 << 20
-_SCANNED_ROWS = 8192
-# The metadata columns that a scan adds to the row of a change event.
-_CHANGE_COLUMNS = ("op", "source_time")
 _NO_TEXT = null(pa.string())
 
 
@@ -56,27 +42,12 @@ class TableColumns(NamedTuple):
     quote: Callable[[str], str] = quoted
 
 
-class _ScanResult(NamedTuple):
-    batches: list[pa.Table]
-    undeclared_fields: list[str]
-    next_offsets: dict[int, int]
-
-
-def _text(value: object) -> str | None:
-    """Convert a value from a record's key or headers to a string."""
-    if isinstance(value, dict | list | bool):
-        return json.dumps(value, default=_text)
-    if isinstance(value, bytes):
-        return value.hex()
-    return None if value is None else str(value)
-
-
 def _texts(column: pa.Array) -> pa.Array:
     if pa.types.is_timestamp(column.type):
         column = column.cast(pa.timestamp(column.type.unit))
     if pa.types.is_primitive(column.type) or column.type in (pa.string(), pa.large_string()):
         return column.cast(pa.string())
-    return pa.array(map(_text, column.to_pylist()), pa.string())
+    return pa.array(map(as_text, column.to_pylist()), pa.string())
 
 
 def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
@@ -90,178 +61,97 @@ def with_formats(spec: SinkSpec, scan: Callable[..., Scan]) -> SinkSpec:
     return spec
 
 
-def chosen_fields(spec: SinkSpec) -> list[str]:
-    """Return the value fields that `columns` names, excluding the columns that a scan adds."""
-    fields = [source.removeprefix("value.") for source in (spec.columns or {}).values() if source not in RECORD_COLUMNS]
-    if spec.value_format == "debezium":
-        return [source for source in fields if source.removeprefix("debezium.") not in _CHANGE_COLUMNS]
+def chosen_fields(spec: SinkSpec) -> dict[str, str]:
+    """Return the value field of each column that `columns` names, excluding the columns that a scan adds."""
+    event_columns = EVENT_COLUMNS if spec.value_format == "debezium" else ()
+    fields = {}
+    for name, source in (spec.columns or {}).items():
+        field = source.removeprefix("value.")
+        if source not in RECORD_COLUMNS and field.removeprefix("debezium.") not in event_columns:
+            fields[name] = field
     return fields
 
 
-class Reader:
+class Reader(DeclaredInput):
     """Reads records as rows for the target table."""
 
+    reads_text = True
+    batch_rows = 8192
+
     def __init__(
-        self, spec: SinkSpec, table: TableColumns, named_columns: Collection[str], scan: Callable[..., Scan]
+        self,
+        spec: SinkSpec,
+        cursor: InputCursor,
+        pause: Callable[[float], object],
+        table: TableColumns,
+        named_columns: Collection[str],
     ) -> None:
-        """Create a reader. `scan` accepts offset ranges and the options of `Topic.scan`."""
+        """Create a reader for the columns in `columns`, or else for the key and the `named_columns`."""
         # JSON keys are read as text and parsed later.
         key_format = "text" if spec.key_format in ("auto", "json") else spec.key_format
-        value_format = "json" if spec.value_format == "auto" else spec.value_format
-        self.spec = replace(spec, key_format=key_format, value_format=value_format)
-        self.table = table
-        self.scan = scan
+        super().__init__(cursor, pause, replace(spec, key_format=key_format))
+        self._value_format = "json" if spec.value_format == "auto" else spec.value_format
+        self._table = table
+        self._generated_columns = table.generated if spec.columns is None else []
+        self._event_columns = EVENT_COLUMNS if self._has_events else ()
 
         # Omit the columns that no record has named, so that they keep their values and defaults.
-        provided = {*named_columns, *spec.key}
-        if spec.value_format == "debezium":
-            provided.update(_CHANGE_COLUMNS, (f"debezium.{name}" for name in _CHANGE_COLUMNS))
-        # The source of each target column: a record column, or `value.` followed by a field name.
+        provided = {*named_columns, *spec.key, *self._event_columns}
+        provided.update(f"debezium.{name}" for name in self._event_columns)
         given = spec.columns or {name: f"value.{name}" for name in table.writable if name in provided}
-        self.sources = {
-            name: source if source in RECORD_COLUMNS else f"value.{source.removeprefix('value.')}"
-            for name, source in given.items()
-        }
-        self.has_change_events = spec.value_format == "debezium"
-        # Set by `read`: the fields without a target column, and the fields in `columns` that are null in every row.
-        self.unmapped_fields: list[str] = []
-        self.empty_fields: set[str] = set()
+        # The record column or the field that each target column receives.
+        self._record_columns = {name: source for name, source in given.items() if source in RECORD_COLUMNS}
+        self._fields = {name: given[name].removeprefix("value.") for name in given if name not in self._record_columns}
 
-    def read(self, ranges: Ranges) -> Batch:
-        """Read the records in `ranges`, up to the size limit."""
-        result = self._scan_fields(ranges)
-        self.unmapped_fields = [
-            name.removeprefix("after.") if self.has_change_events else name for name in result.undeclared_fields
-        ]
-        if not result.batches:
-            return Batch(result.next_offsets, 0, rows=None, invalid=pa.table({}), possible_gaps=ranges)
-
-        rows = pa.concat_tables(result.batches)
-        count = rows.num_rows
-        chosen = chosen_fields(self.spec)
-        for name, source in self.sources.items():
-            field = source.removeprefix("value.")
-            if field in chosen and rows[name].null_count == count:
-                self.empty_fields.add(field)
-
-        if not self.spec.key:
-            rows = rows.filter(pc.invert(rows[DELETED]))
-        return Batch.of(rows, result.next_offsets, count, possible_gaps=ranges)
-
-    def _scan_fields(self, ranges: Ranges) -> _ScanResult:
-        """Call `_read_batches` with the fields that the target needs, and again if one shadows a metadata column."""
-        fields = [source.removeprefix("value.") for source in self.sources.values() if source not in RECORD_COLUMNS]
-        if self.spec.columns is None:
-            fields += self.table.generated
-
-        change_columns = _CHANGE_COLUMNS if self.has_change_events else ()
-        metadata_columns = {*change_columns, *(f"debezium.{name}" for name in change_columns)}
-        declared = [name for name in dict.fromkeys(fields) if name not in metadata_columns]
-        wanted_metadata = [name for name in change_columns if name in fields]
-
+    def read(self, ranges: Ranges, budget: Budget = UNLIMITED) -> Batch:
+        """Decode records, and convert their text to what the table accepts."""
+        records = self._records(ranges)
+        fields = dict.fromkeys([*self._fields.values(), *self._generated_columns])
+        declared = [name for name in fields if name.removeprefix("debezium.") not in self._event_columns]
         while True:
-            result = self._read_batches(ranges, declared)
-            undeclared = result.undeclared_fields
+            scanned, rows = self._read_fields(records, ranges, budget, declared)
             # If the changed row has its own `op` field, a column with that name receives the field.
-            shadowed = [name for name in wanted_metadata if name in undeclared or f"after.{name}" in undeclared]
-            if set(shadowed) <= set(declared):
-                return result
+            shadowed = {*self._event_columns}.intersection(fields, scanned.undeclared_fields) - {*declared}
+            if not shadowed:
+                break
             declared += shadowed
 
-    def _read_batches(self, ranges: Ranges, declared: list[str]) -> _ScanResult:
-        """Scan the `declared` fields as strings, and convert each batch to the target's columns."""
-        sources = dict(self.sources)
-        operation = None
-        if self.has_change_events:
-            metadata_sources = {
-                name: f"value.debezium.{name}" if name in declared else f"value.{name}" for name in _CHANGE_COLUMNS
-            }
-            for name, source in self.sources.items():
-                sources[name] = metadata_sources.get(source.removeprefix("value.debezium."), source)
-            operation = metadata_sources["op"]
+        rows = self._validated(rows, records, self._fields)
+        if pc.any(rows[DELETED]).as_py():
+            for name in {*self._fields, *self._record_columns} - {*self._key}:
+                rows = with_column(rows, name, pc.if_else(rows[DELETED], _NO_TEXT, rows[name]))
+        return scanned.batch(self._table.convert(rows)).without_invalid()
 
-        selected = ["partition", "offset"]
-        if self.spec.key:
-            selected += ["key", "timestamp"]
-        if operation is not None:
-            selected.append(operation)
-        selected += sources.values()
-        selected += [f"value.{name}" for name in declared]
+    def _read_fields(
+        self, records: NativeScan, ranges: Ranges, budget: Budget, declared: list[str]
+    ) -> tuple[Scanned, pa.Table]:
+        """Scan the `declared` fields as strings. Also return them under the names of the target's columns."""
+        # An event's metadata has a prefix only if the row has a field with the same name.
+        unprefixed = {f"debezium.{name}": name for name in self._event_columns if name not in declared}
+        sources = {name: f"value.{unprefixed.get(field, field)}" for name, field in self._fields.items()}
+        sources |= self._record_columns
+        hidden = {RECORD_KEY: "key"} if self._key else {}
+        if self._has_events:
+            hidden[OPERATION] = "value.debezium.op" if "op" in declared else "value.op"
 
+        selected = ["offset", *hidden.values(), *sources.values(), *(f"value.{name}" for name in declared)]
         # Unless the key is written to a column, only tombstone keys need to be valid text.
-        is_raw = self.spec.key_format == "text" and "key" not in sources.values()
-        scan = self.scan(
-            ranges,
+        is_raw = self._key_format == "text" and "key" not in sources.values()
+        scan = self._decoding_scan(
+            records,
             columns={name: f"record:{name}" if name in RECORD_COLUMNS else name for name in selected},
             schema=pa.schema([(name, pa.string()) for name in declared]),
-            key_format="binary" if is_raw else self.spec.key_format,
-            value_format=self.spec.value_format,
-            errors="column",
-            tombstones="deleted",
-            batch_rows=_SCANNED_ROWS,
+            key_format="binary" if is_raw else self._key_format,
+            value_format=self._value_format,
         )
+        scanned = self._read_scan(scan.continued(), ranges, budget, may_widen=False)
+        if self._has_events:
+            scanned = scanned._replace(
+                undeclared_fields=[name.removeprefix("after.") for name in scanned.undeclared_fields]
+            )
 
-        read = LimitedRead(scan._native.continued(), MICRO_BATCH_BYTES)
-        read.reader.keep_quiet()
-        batches = [self._to_target_columns(batch, sources, operation) for batch in read if batch.num_rows]
-
-        next_offsets = read.next_offsets({partition: end for partition, (_, end) in ranges.items()})
-        return _ScanResult(batches, read.reader.left_out, next_offsets)
-
-    def _to_target_columns(self, batch: pa.RecordBatch, sources: dict[str, str], operation: str | None) -> pa.Table:
-        internal = decoding_errors(batch["error"], Reason.UNDECODABLE)
-        texts = {name: _texts(batch[source]) for name, source in sources.items()}
-
-        deleted = is_tombstone = batch["deleted"]
-        if operation is not None:
-            # Debezium's JSON converter may write a tombstone as `null`.
-            deleted = is_tombstone = pc.and_(batch[operation].is_null(), internal[REASON].is_null())
-            if self.spec.key:
-                is_delete_event = pc.equal(batch[operation], text("d")).fill_null(FALSE)
-                deleted = pc.or_(deleted, is_delete_event)
-
-        if self.spec.key and pc.any(deleted).as_py():
-            keys = [self._tombstone_key_columns(key) for key in batch["key"].filter(is_tombstone).to_pylist()]
-            for name, column in texts.items():
-                if name not in self.spec.key:
-                    texts[name] = pc.if_else(deleted, _NO_TEXT, column)
-                elif sources[name] not in RECORD_COLUMNS:
-                    parts = pa.array([key.get(name) for key in keys], pa.string())
-                    texts[name] = pc.replace_with_mask(column, is_tombstone, parts)
-
-        internal |= {DELETED: deleted, PARTITION: batch["partition"], OFFSET: batch["offset"]}
-        if self.spec.key:
-            internal[TIMESTAMP] = batch["timestamp"]
-        rows = pa.table({name: texts[name] for name in self.table.writable if name in texts} | internal)
-
-        for name in self.spec.key:
-            problem = f"it is a tombstone whose key has no value for the key column {name}"
-            rows = flag(rows, pc.and_(is_tombstone, texts[name].is_null()), Reason.UNKNOWN_KEY_FORMAT, problem)
-        return self.table.convert(flag_null_keys(rows, self.spec.key))
-
-    def _tombstone_key_columns(self, key: Any) -> dict[str, str | None]:
-        """Return a tombstone's key columns: the fields of its key, or else the whole key for a single key column."""
-        if self.spec.key_format == "text" and isinstance(key, bytes):
-            try:
-                key = key.decode()
-            except UnicodeDecodeError:
-                return {}
-            # A key that contains NUL is usually a binary integer.
-            if "\0" in key:
-                return {}
-
-        names = {name: self.sources[name].removeprefix("value.") for name in self.spec.key}
-        if (fields := key_fields(key)) is not None and {*names.values()} <= fields.keys():
-            return {name: _text(fields[field]) for name, field in names.items()}
-        return {self.spec.key[0]: _text(key)} if len(self.spec.key) == 1 else {}
-
-    def lacks_columns(self, fields: list[str]) -> PipelineError:
-        """Return the error for fields that have no target column."""
-        spec = self.spec
-        actions = ", ".join(f"ADD COLUMN {self.table.quote(name)} <type>" for name in fields[:10])
-        advice = f"run ALTER TABLE {self.table.sql_name} {actions}, or choose fields with columns="
-        if not self.has_change_events and {"before", "after"} <= {*fields}:
-            advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice
-
-        problem = f"records of {spec.topic} have fields that table {spec.table} lacks ({', '.join(fields[:10])})"
-        return PipelineError(f"sink {spec.name!r} has stopped, because {problem}: {advice}")
+        rows = scanned.rows
+        columns = {name: _texts(rows[sources[name]]) for name in self._table.writable if name in sources}
+        columns |= {name: rows[source] for name, source in hidden.items()}
+        columns |= {DELETED: rows[DELETED], **position_columns(scan, rows)}
+        return scanned, pa.table(columns | decoding_errors(rows["error"], Reason.UNDECODABLE))

@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._base.clients import Connected
-    from strandline._delivery.specs import SinkSpec
     from strandline._delivery.target import Checkpoint
+    from strandline._input.specs import SinkSpec
     from strandline._jobs.registry import ListedJob
     from strandline._sql.table_version import Bookmark, TableVersion
 

@@ -21,8 +21,8 @@ from strandline.errors import PipelineError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
-    from strandline._delivery.batch import InvalidRecord
     from strandline._delivery.sink import BaseSinkRunner
+    from strandline._input.declared import Rejected
 
 CHECKPOINTS = "strandline_checkpoints"
 REJECTED = "strandline_rejected"
@@ -167,11 +167,11 @@ class StateStore:
         if owner != runner.id:
             raise runner.replaced()
 
-    def write_rejected(self, topic: str, records: Iterable[tuple[InvalidRecord, bytes | None]]) -> None:
+    def write_rejected(self, topic: str, records: Iterable[Rejected]) -> None:
         """Insert invalid records with their original values."""
         for chunk in batched(records, _REJECTED_ROWS, strict=False):
             rows = []
-            for record, value in chunk:
+            for record, _, value in chunk:
                 position = {"topic": topic, "partition": record.partition, "offset": record.offset}
                 reason = record.problem.replace("\0", "\\u0000")
                 rows.append({"name": self._name, **position, "reason": reason, "value": value})

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     import pyarrow as pa
 
-    from strandline._delivery.specs import SinkSpec
+    from strandline._input.specs import SinkSpec
 
 type Row = tuple[object, ...]
 

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import sqlalchemy as sa
 
-from strandline._delivery.batch import DELETED, Reason, visible
 from strandline._delivery.sink import SinkTarget
 from strandline._delivery.text_reader import TableColumns
+from strandline._input.batch import DELETED, Reason, visible
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._schemas import plain
 from strandline._sql_sink import ddl
@@ -23,9 +23,10 @@ from strandline.scan import _formats as formats
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from strandline._delivery.batch import Batch, InvalidRecord
     from strandline._delivery.sink import BaseSinkRunner
     from strandline._delivery.target import Checkpoint
+    from strandline._input.batch import Batch
+    from strandline._input.declared import Rejected
 
 # Only this many rows at a time are converted to Python objects.
 _CHUNK_ROWS = 16_384
@@ -165,7 +166,7 @@ class SqlTarget(SinkTarget):
             self._target.write(texts.column_names, values, chunk[DELETED].to_pylist())
         return None
 
-    def write_rejected(self, records: Iterable[tuple[InvalidRecord, bytes | None]]) -> str:
+    def write_rejected(self, records: Iterable[Rejected]) -> str:
         """Insert invalid records into the table `strandline_rejected`, and return its name."""
         self._store.write_rejected(self.runner.spec.topic, records)
         return REJECTED

@@ -10,11 +10,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import targets
-from strandline._delivery.batch import DELETED, visible
-from strandline._delivery.keys import latest_rows
+from strandline._input.batch import DELETED, visible
+from strandline._input.column_types import decode_schema
+from strandline._input.keys import latest_rows
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.origins import failovers_in
-from strandline.export import _columns as columns
 from strandline.export._target import Overtaken, Target
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ class CustomTarget(Target):
 
     def columns(self, state: ExportState) -> pa.Schema:
         """Return the columns of the batches written so far."""
-        return columns.from_text(state["fields"])
+        return decode_schema(state["fields"])
 
     def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
         """With a key, keep only the last row of each key."""

@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
+from strandline._input.batch import DELETED, OFFSET, PARTITION
+from strandline._input.declared import EVENT_COLUMNS, event_column
 from strandline.scan import _latest as latest
+from strandline.scan._selection import selected
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from strandline._input.batch import Batch
+    from strandline._jobs.runner import BaseRunner
     from strandline._strandline import NativeScan, Topic
+
+# The number of offsets per read in the search for a partition's last change event.
+_TAIL_RECORDS = 100
 
 
 def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:
@@ -24,13 +33,12 @@ def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list
 
     names = [name for name, content in scan._native.columns if content == "field"]
     if value_format == "debezium":
-        for metadata_name in ("op", "source_time"):
-            column = f"debezium.{metadata_name}" if f"debezium.{metadata_name}" in names else metadata_name
-            names = [name for name in names if name != column]
+        metadata_columns = [event_column(name, names) for name in EVENT_COLUMNS]
+        names = [name for name in names if name not in metadata_columns]
     return [scan.schema.field(name).with_name(name.removeprefix("value.")) for name in names]
 
 
-def fields_after_change(topic: Topic, records: NativeScan) -> list[str] | None:
+def _fields_after_change(topic: Topic, records: NativeScan) -> list[str] | None:
     """Return the fields of the last new row in these Debezium events; `None` if no JSON event has a new row."""
     values = latest.shaped(topic, records, columns=["value"]).to_pyarrow()["value"].drop_null()
     for value in reversed(values.to_pylist()):
@@ -42,6 +50,75 @@ def fields_after_change(topic: Topic, records: NativeScan) -> list[str] | None:
             case {"after": dict(row)} | {"payload": {"after": dict(row)}}:
                 return list(row)
     return None
+
+
+class MissingFields:
+    """Reports the declared fields that the records lack."""
+
+    def __init__(self, runner: BaseRunner[Any], topic: Topic, declared: list[str]) -> None:
+        """Start without any reported fields."""
+        self._runner = runner
+        self._topic = topic
+        self._declared = declared
+        self._reported: set[str] = set()
+
+    def check(self, columns: dict[str, pa.Array], batch: Batch, records: NativeScan, value_format: str) -> None:
+        """Raise if a field may have been renamed, and otherwise warn. `columns` holds the batch's values by field."""
+        nullable = {field for field in self._declared if field in columns and columns[field].null_count}
+        if nullable and value_format == "debezium":
+            self._check_last_event(nullable, batch.rows, records)
+        if empty := {field for field in nullable - self._reported if columns[field].null_count == batch.record_count}:
+            self._check_sample(empty, records, value_format)
+
+    def _warn(self, fields: set[str], source: str, present: list[str], advice: str) -> None:
+        for field in sorted(fields):
+            problem = (
+                f"writes nulls for the field {field!r}, because {source} only the fields {', '.join(present[:20])}"
+            )
+            self._runner.log_once(f"field {field}", f"{problem}. {advice}")
+        self._reported |= fields
+
+    def _renamed_error(self, field: str, undeclared: list[str]) -> ValueError:
+        problem = f"the records of {self._topic.name} lack the field {field!r}, but have {', '.join(undeclared[:20])}"
+        advice = "if the field was renamed, add its new name to schema=. If it was dropped, remove it from schema="
+        return ValueError(f"{problem}: {advice}")
+
+    def _check_sample(self, empty: set[str], records: NativeScan, value_format: str) -> None:
+        """Warn of the fields that are null throughout a micro-batch because the source lacks them."""
+        present = [field.name for field in sampled_fields(self._topic, records, value_format)]
+        missing = empty - {*present}
+        if missing and value_format != "debezium" and {*present} <= {*self._declared}:
+            # Nothing suggests a rename, so the field may just be rare.
+            log = self._topic.scan(columns=["offset"])._native
+            missing -= {field.name for field in sampled_fields(self._topic, log, value_format)}
+        self._warn(missing, f"the sampled records of {self._topic.name} have", present, "Check the name")
+
+    def _check_last_event(self, nullable: set[str], rows: pa.Table, records: NativeScan) -> None:
+        """Report the declared fields that the last change event's new row lacks. Its old row may still have them.
+
+        A change event lists all columns of its table. So if it has an undeclared column, a field may have been renamed,
+        and its values would be lost. Otherwise, the field was dropped, and null is its value.
+        """
+        last_position = rows.select([PARTITION, OFFSET]).filter(pc.invert(rows[DELETED]))[-1:]
+        if (present := _fields_after_change(self._topic, selected(records, *last_position.columns))) is None:
+            return
+
+        missing = nullable - {*present}
+        undeclared = [name for name in present if name not in self._declared]
+        if missing and undeclared and (lost := missing - self._newest_fields(last_position[PARTITION][0].as_py())):
+            raise self._renamed_error(min(lost), undeclared)
+        advice = "If the column was dropped, update schema="
+        self._warn(missing, f"the latest event in {self._topic.name} has", present, advice)
+
+    def _newest_fields(self, partition: int) -> set[str]:
+        """Return the fields of a partition's last new row, which include any columns that were added later."""
+        log = self._topic._job_scan(partitions=[partition], columns=["offset"])._native
+        [(_, log_start, end)] = log.ranges
+        for stop in range(end, log_start, -_TAIL_RECORDS):
+            tail = log.within([(partition, max(log_start, stop - _TAIL_RECORDS), stop)])
+            if (fields := _fields_after_change(self._topic, tail)) is not None:
+                return {*fields}
+        return set()
 
 
 def declaration(fields: Iterable[pa.Field]) -> str:

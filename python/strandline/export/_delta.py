@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._delivery.batch import DELETED, visible
-from strandline._delivery.keys import latest_rows
+from strandline._input.batch import DELETED, visible
+from strandline._input.column_types import continued
+from strandline._input.keys import latest_rows
 from strandline._jobs.cursor import digest, from_saved
-from strandline.export import _columns as columns
 from strandline.export._delta_store import Contents, DeltaStore, marks_for
 from strandline.export._delta_types import delta_schema
 from strandline.export._target import Overtaken, Target
@@ -175,7 +175,7 @@ class DeltaTarget(Target):
         if self.spec.schema is not None:
             # Other columns of the table keep their values.
             known = pa.schema([field for field in known if field.name in output.column_names])
-        output = columns.continued(known, output, self.relocation_advice)
+        output = continued(known, output, self.relocation_advice)
         return output.append_column(DELETED, rows[DELETED]) if self.spec.key else output
 
     def write(self, rows: pa.Table | None, state: ExportState, cursor: InputCursor, ends: dict[int, int]) -> None:

@@ -34,7 +34,7 @@ import pyarrow.compute as pc
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from strandline._base.arrow import empty_table
-from strandline._delivery.batch import DELETED
+from strandline._input.batch import DELETED
 from strandline._sql.tables import quoted
 from strandline.export._delta_large_rows import plan_overwrite
 from strandline.export._delta_options import DeltaOptions

@@ -19,9 +19,10 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 from pyarrow import parquet
 
-from strandline._delivery.batch import visible
+from strandline._input.batch import visible
+from strandline._input.column_types import continued, decode_schema
 from strandline._jobs.cursor import from_saved
-from strandline.export import _columns as columns, _partitioning as partitioning
+from strandline.export import _partitioning as partitioning
 from strandline.export._files import LocalFiles, files_of
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER
 from strandline.export._target import Target
@@ -114,7 +115,7 @@ class ParquetTarget(Target):
 
     def columns(self, state: ExportState) -> pa.Schema:
         """Return the columns of the files written so far."""
-        return columns.from_text(state["fields"])
+        return decode_schema(state["fields"])
 
     def prepared(self, rows: pa.Table, state: ExportState) -> pa.Table:
         """Conform rows to the columns and types of the files written so far."""
@@ -123,7 +124,7 @@ class ParquetTarget(Target):
             # Omit columns that were removed from the declared schema. Without a declared schema, missing columns are
             # kept, because records written with other registry schema versions may still contain them.
             known = pa.schema([field for field in known if field.name in rows.column_names])
-        rows = columns.continued(known, visible(rows), self.relocation_advice)
+        rows = continued(known, visible(rows), self.relocation_advice)
 
         # Fail on a type that Parquet does not support before the micro-batch is checkpointed.
         parquet.write_table(rows.slice(0, 0), pa.MockOutputStream())

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._delivery.batch import OWN, TIMESTAMP
+from strandline._input.batch import INTERNAL_PREFIX, TIMESTAMP
 from strandline.export._specs import TimePart
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ _MAX_BYTES = 255
 
 def with_time_parts(spec: ExportSpec, rows: pa.Table) -> pa.Table:
     """Add a column for each `day` and `hour`, and check that each `partition_by` column can name a directory."""
-    # Internal columns have the prefix `OWN`.
-    names = [name for name in rows.column_names if not name.startswith(OWN)]
+    # Internal columns have the prefix `INTERNAL_PREFIX`.
+    names = [name for name in rows.column_names if not name.startswith(INTERNAL_PREFIX)]
     has_timestamps = TIMESTAMP in rows.column_names
     for part in spec.partition_by:
         column = part if isinstance(part, str) else part.column
@@ -133,9 +133,9 @@ def by_directory(spec: ExportSpec, rows: pa.Table, *, hive_paths: bool) -> Itera
         yield DirectoryRows(path=[], rows=rows)
         return
 
-    keys = pa.table([*rows.select(names).columns, pa.arange(0, rows.num_rows)], [*names, OWN])
-    groups = keys.group_by(names, use_threads=False).aggregate([(OWN, "list")])
-    group_rows = groups[f"{OWN}_list"].combine_chunks()
+    keys = pa.table([*rows.select(names).columns, pa.arange(0, rows.num_rows)], [*names, INTERNAL_PREFIX])
+    groups = keys.group_by(names, use_threads=False).aggregate([(INTERNAL_PREFIX, "list")])
+    group_rows = groups[f"{INTERNAL_PREFIX}_list"].combine_chunks()
 
     rows = rows.drop_columns(names)
     if groups.num_rows > 1:

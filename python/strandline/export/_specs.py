@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, TypedDict
 
-from strandline._delivery.specs import DeliverySpec
+from strandline._input.specs import DeliverySpec
 from strandline._jobs.identity import JobId
 from strandline._jobs.log import State, StateFormat
 

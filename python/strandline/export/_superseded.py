@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._delivery.batch import OFFSET, PARTITION
-from strandline._delivery.keys import latest_rows
+from strandline._input.batch import OFFSET, PARTITION
+from strandline._input.keys import latest_rows
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from strandline._delivery.batch import Batch
+    from strandline._input.batch import Batch
 
 
 class Superseded:
@@ -27,7 +27,7 @@ class Superseded:
         for batch in batches:
             if batch.invalid.num_rows:
                 self._kept_positions.append(batch.invalid)
-            if batch.rows is not None:
+            if batch.rows.num_rows:
                 parts = [batch.rows] if latest is None else [latest, batch.rows]
                 rows = pa.concat_tables(parts, promote_options="permissive")
                 latest = latest_rows(rows, key)

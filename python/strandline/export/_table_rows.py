@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, empty_table
-from strandline._delivery.batch import DELETED
-from strandline._delivery.keys import last_rows
+from strandline._input.batch import DELETED
+from strandline._input.keys import last_rows
 from strandline._jobs.display import printable
 from strandline._sql.tables import quoted
 from strandline.errors import JobError

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 
 import pyarrow as pa
 
-from strandline._delivery.batch import visible
 from strandline._delivery.target import TableTarget
+from strandline._input.batch import visible
 from strandline._jobs.display import newest_rows
 from strandline._jobs.runner import LOG
 from strandline._sql.table_version import Bookmark

@@ -8,19 +8,21 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
-from strandline._delivery.batch import OFFSET, PARTITION, read_all, visible
 from strandline._delivery.target import Checkpoint, TopicTarget
+from strandline._input.batch import OFFSET, PARTITION, read_all, visible
+from strandline._input.column_types import decode_schema, encode_schema, paths
+from strandline._input.declared import MICRO_BATCH_BYTES, micro_batch_budget, with_originals
 from strandline._jobs import topics
 from strandline._jobs.cursor import from_saved, to_saved
 from strandline._jobs.display import newest_rows
-from strandline.export import _columns as columns
-from strandline.export._reader import MICRO_BATCH_BYTES, Reader
+from strandline.export._reader import Reader
 from strandline.export._specs import MICRO_BATCHES_PER_FAILOVER, layout_of
 from strandline.export._superseded import Superseded
 from strandline.export._target import RELOCATE
 
 if TYPE_CHECKING:
-    from strandline._delivery.batch import Batch
+    from strandline._input.batch import Batch
+    from strandline._input.declared import Rejected
     from strandline._jobs.log import StateLog
     from strandline._jobs.topics import Ranges
     from strandline.export._runner import ExportRunner
@@ -29,6 +31,11 @@ if TYPE_CHECKING:
 
 # How often to check whether a restarted broker has made all committed records visible, in seconds.
 _POLL = 0.1
+# A rejected record's key or value is omitted above this size, because JSON escaping can make it six times larger.
+_MAX_REJECTED_BYTES = 128 << 10
+_DEAD_LETTER_FIELDS = pa.schema(
+    {"topic": "string", "partition": "int32", "offset": "int64", "reason": "string", "key": "string", "value": "string"}
+)
 
 
 def first_state(spec: ExportSpec, first: Checkpoint) -> ExportState:
@@ -59,6 +66,19 @@ def state_to_resume(runner: ExportRunner, saved: ExportState | None) -> tuple[Ex
     return first_state(runner.spec, runner.first_checkpoint()), "reset" if was_reset else "new"
 
 
+def _dead_letters(topic: str, rejected: list[Rejected]) -> pa.Table:
+    """Return the records for the dead-letter topic, including each original key and value as a string."""
+
+    def as_text(data: bytes | None) -> str | None:
+        return None if data is None or len(data) > _MAX_REJECTED_BYTES else data.decode(errors="backslashreplace")
+
+    rows = []
+    for record, key, value in rejected:
+        position = {"topic": topic, "partition": record.partition, "offset": record.offset}
+        rows.append({**position, "reason": record.problem, "key": as_text(key), "value": as_text(value)})
+    return pa.Table.from_pylist(rows, _DEAD_LETTER_FIELDS)
+
+
 class TopicExport(TopicTarget):
     """Parquet files or a Delta table, together with the checkpoint in the export's state topic."""
 
@@ -87,7 +107,7 @@ class TopicExport(TopicTarget):
         cursor.check_epochs(cursor.positions)
         self._adopt_state()
 
-        self._reader = Reader(spec, runner, state["value_format"])
+        self._reader = Reader(spec, runner, cursor, state["value_format"])
         if spec.key:
             self._plan_backfill()
         self._commit()
@@ -166,8 +186,8 @@ class TopicExport(TopicTarget):
         cursor = self.cursor
         log = cursor.checked_log()
 
-        declared_paths = self._reader.declared_paths(log._native)
-        exported_paths = state.get("declared") or columns.paths(self._target.columns(state))
+        declared_paths = self._reader.declared_paths()
+        exported_paths = state.get("declared") or list(paths(self._target.columns(state)))
         added_paths = [path for path in declared_paths if path not in exported_paths]
         start_offsets = from_saved(state["first"])
         if exported_paths and added_paths and cursor.positions != start_offsets:
@@ -205,7 +225,7 @@ class TopicExport(TopicTarget):
 
     def read(self, unread: Ranges) -> Batch:
         """Decode the next micro-batch."""
-        batch = self._reader.read(self.cursor.records(unread))
+        batch = self._reader.read(unread, micro_batch_budget())
         if not self._spec.key:
             return batch
 
@@ -225,7 +245,7 @@ class TopicExport(TopicTarget):
 
     def read_keys(self, ranges: Ranges) -> Batch:
         """Decode only the key columns."""
-        return self._reader.for_keys().read(self.cursor.records(ranges))
+        return self._reader.for_keys().read(ranges, micro_batch_budget())
 
     def write(self, batch: Batch, checkpoint: Checkpoint) -> None:
         """Checkpoint the micro-batch's range and number, so that a restart repeats exactly this one, and write it."""
@@ -260,7 +280,7 @@ class TopicExport(TopicTarget):
                 self._runner.pause(_POLL)
 
         hive_paths = self._state.get("hive_paths", False)
-        batch = self._reader.read(self.cursor.records(self.cursor.unread(ends)), is_whole=True, hive_paths=hive_paths)
+        batch = self._reader.read(self.cursor.unread(ends), hive_paths=hive_paths)
         self._write(batch, self._prepare_rows(batch))
 
     def _without_superseded(self, batch: Batch, unread: Ranges) -> Batch:
@@ -283,7 +303,7 @@ class TopicExport(TopicTarget):
             mask = self._superseded.mask(invalid_records["partition"], invalid_records["offset"], offset_limits)
             batch = batch._replace(invalid=invalid_records.filter(pc.invert(mask)))
 
-        if is_backfill and (rows := batch.rows) is not None:
+        if is_backfill and (rows := batch.rows).num_rows:
             batch = batch.without(self._superseded.mask(rows[PARTITION], rows[OFFSET], backfill_ends))
         return batch
 
@@ -295,39 +315,33 @@ class TopicExport(TopicTarget):
             problem = invalid.with_advice(f"send such records to {self._spec.rejected_topic}")
             raise errors.JobError(f"{self._runner.title} cannot write {record}, because {problem}")
 
-        if batch.rows is None:
+        if not batch.rows.num_rows:
             return None
 
         rows = self._target.prepared(batch.rows, self._state)
-        known_fields = columns.from_text(self._state["fields"])
+        known_fields = decode_schema(self._state["fields"])
         absent_fields = [field for field in known_fields if field.name not in rows.column_names]
-        self._state["fields"] = columns.to_text(pa.schema([*visible(rows).schema, *absent_fields]))
+        self._state["fields"] = encode_schema(pa.schema([*visible(rows).schema, *absent_fields]))
         self._state["value_format"] = self._reader.decided_format
         return rows
 
     def _send_rejected(self, batch: Batch) -> int:
         """Send the invalid records, except those that an earlier attempt already handled, and return the count."""
-        if not batch.invalid.num_rows:
-            return 0
+        handled_ends = from_saved(self._state["offsets"])
+        invalid = []
+        for record in batch.invalid_records():
+            if record.offset >= handled_ends.get(record.partition, 0):
+                invalid.append(record)
+            else:
+                self._runner.log_once("skipped", f"skipped a record on rereading it, because {record.problem}")
 
-        checkpoint_offsets = from_saved(self._state["offsets"])
-        positions = zip(batch.invalid["partition"].to_pylist(), batch.invalid["offset"].to_pylist(), strict=True)
-        new_invalid_records = batch.invalid.filter(
-            [offset >= checkpoint_offsets.get(partition, 0) for partition, offset in positions]
-        )
-        if new_invalid_records.num_rows < batch.invalid.num_rows:
-            self._runner.log_once("skipped", f"skipped a record on rereading it, because {batch.invalid['problem'][0]}")
-
-        if new_invalid_records.num_rows:
+        if invalid:
             topic = self._spec.rejected_topic
             self._log.create(topic)
-            records = self.cursor.records(self.cursor.unread(batch.ends))
-            for rejected in self._reader.rejections(records, new_invalid_records):
-                self._log.send(topic, rejected)
-            self._runner.log_once("rejected", f"sent a record to {topic}, because {new_invalid_records['problem'][0]}")
-
-        count: int = new_invalid_records.num_rows
-        return count
+            for rejected in with_originals(self.cursor, invalid):
+                self._log.send(topic, _dead_letters(self._spec.topic, rejected))
+            self._runner.log_once("rejected", f"sent a record to {topic}, because {invalid[0].problem}")
+        return len(invalid)
 
     def _write(self, batch: Batch, rows: pa.Table | None) -> None:
         """Write the rows of the checkpointed micro-batch, and record that it is finished."""

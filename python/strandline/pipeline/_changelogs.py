@@ -14,10 +14,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, as_table
+from strandline._input.batch import DELETED
 from strandline._jobs.origins import lineage_of, topic_id
 from strandline._jobs.topic_configs import COMPACTED, STATE_CONFIGS, TopicConfigs
 from strandline._schemas import to_arrow
-from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, TIME
 from strandline.pipeline._sessions import SessionWindows
 from strandline.pipeline._topics import retention_of
 from strandline.pipeline._writer import StateChanges
@@ -117,11 +118,11 @@ class Changelog:
         columns = {name: f"value.{name}" for name in rows.fields.names} | {KEY: "record:key", TIME: _SINCE}
         options = {"value_format": "json", "schema": pa.schema([*rows.fields, (_SINCE, pa.int64())])}
         scan = self.topic._job_scan(
-            start, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=TOMBSTONE, **options
+            start, UncheckedEnds({0: end}), partitions=[0], columns=columns, tombstones=DELETED, **options
         )
         for batch in scan.to_batches():
             self.writer.pause(0)
-            yield as_table(batch).cast(rows.schema.append(pa.field(TOMBSTONE, pa.bool_())))
+            yield as_table(batch).cast(rows.schema.append(pa.field(DELETED, pa.bool_())))
 
     def _undo_changes(self, start: int, end: int) -> None:
         """Make the next commit revert the changes that a mirror has copied beyond the checkpoint."""
@@ -130,8 +131,8 @@ class Changelog:
             restored = self.rows.get(changes[KEY])
             deletes_keys |= restored.num_rows < pc.count_distinct(changes[KEY]).as_py()
             # The last row of a key wins, so only the keys without a restored row are deleted.
-            deletions = changes.drop_columns(TOMBSTONE).append_column(TOMBSTONE, pa.repeat(TRUE, changes.num_rows))
-            upserts = restored.append_column(TOMBSTONE, pa.repeat(FALSE, restored.num_rows))
+            deletions = changes.drop_columns(DELETED).append_column(DELETED, pa.repeat(TRUE, changes.num_rows))
+            upserts = restored.append_column(DELETED, pa.repeat(FALSE, restored.num_rows))
             self.rows.put(pa.concat_tables([deletions, upserts]))
 
         # A key without an earlier record is new, unless compaction has removed that record.
@@ -164,7 +165,7 @@ class Changelog:
         if topic_id(self.topic.scan(columns=["offset"])) != self.lineage.own_id:
             raise self.writer.spec.needs_reset(f"topic {self.topic.name} was deleted")
         value = self.rows.fields.names + [_SINCE] * (self.rows.ttl is not None)
-        options = {"key": KEY, "value": value, "tombstones": TOMBSTONE, "partition": 0, "allow_nan": True}
+        options = {"key": KEY, "value": value, "tombstones": DELETED, "partition": 0, "allow_nan": True}
         return [StateChanges(self.topic.name, pa.concat_tables(tables).rename_columns({TIME: _SINCE}), options)]
 
 

@@ -9,11 +9,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.times import in_zone, is_local, is_text, is_time, looks_like_seconds, millis_of, parse_times
+from strandline._input.batch import DELETED, INTERNAL_PREFIX, visible
 from strandline._sql.query_columns import record_first_names, spellings
 from strandline.pipeline._copying import ORIGINAL, RECORD_KEY, record_columns, with_marks
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
-from strandline.pipeline._partition_buffer import EXACT, INTERNAL_PREFIX, KEY, TEXT, TIME, TOMBSTONE, visible
+from strandline.pipeline._partition_buffer import EXACT, KEY, TEXT, TIME
 from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError, source_of
 from strandline.pipeline._sql import references_to
 
@@ -83,7 +84,7 @@ def prepare_input(
 ) -> pa.Table:
     """Prepare an input's rows for the query, adding the internal `TIME` and `KEY` columns as needed.
 
-    For a `table` input, the rows must already have `TOMBSTONE`, and the record keys in `KEY`. `originals` holds the
+    For a `table` input, the rows must already have `DELETED`, and the record keys in `KEY`. `originals` holds the
     text of the parsed fields, and `RECORD_KEY`. `lacks_fields` means that no record value has had a field yet, so
     missing columns are not an error. `is_legacy` means that an earlier release started the pipeline.
     """
@@ -299,7 +300,7 @@ def _keyed(spec: Spec, name: str, table: pa.Table, column: str) -> _KeyedRows:
 
     # A record without a key is identified by its key field. Conversely, a null field is filled from the record key.
     key_bytes = pc.coalesce(key_bytes, as_bytes(table[column])) if key_bytes.null_count else key_bytes
-    is_missing = pc.and_(table[column].is_null(), pc.and_(record_keys.is_valid(), pc.invert(table[TOMBSTONE])))
+    is_missing = pc.and_(table[column].is_null(), pc.and_(record_keys.is_valid(), pc.invert(table[DELETED])))
     if not pc.any(is_missing).as_py():
         return _KeyedRows(table, key_bytes)
 

@@ -11,16 +11,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.times import is_text
+from strandline._input.column_types import became_text, leaf_types, leaves, paths, retyped
 from strandline._sending.frames import written
 from strandline._strandline import _join_types
 from strandline.pipeline._specs import RECORD_COLUMNS
 from strandline.scan._arrays import parts_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterable, Iterator
+    from collections.abc import Iterator
 
-# The field names that lead to a value nested in structs and lists.
-Path = tuple[str, ...]
 # Limits on the fields added after the first sample, per column and in total. A JSON object used as a map would
 # otherwise add fields without bound.
 MAX_ADDED = 1000
@@ -37,17 +36,6 @@ def column_names(fields: list[str]) -> list[str]:
             column = f"value.{column}"
         taken[column] = None
     return list(taken)[len(RECORD_COLUMNS) :]
-
-
-def paths(fields: Iterable[pa.Field], prefix: str = "") -> Iterator[str]:
-    """Yield the dotted path of every field, including nested fields."""
-    for field in fields:
-        yield prefix + field.name
-        kind = field.type
-        while pa.types.is_list(kind) or pa.types.is_large_list(kind):
-            kind = kind.value_type
-        if pa.types.is_struct(kind):
-            yield from paths(kind, f"{prefix}{field.name}.")
 
 
 def at_path(table: pa.Table, path: str) -> Any:
@@ -162,22 +150,6 @@ def grown(known: pa.StructType, found: pa.StructType, fixed: pa.StructType) -> G
     return GrownStruct(limited, {name: f"{name} has more than {MAX_ADDED} new fields" for name in columns_at_limit})
 
 
-def leaves(cells: Any, path: Path = ()) -> Iterator[tuple[Path, Any]]:
-    """Yield the path and the array of each leaf field in nested structs and lists."""
-    if pa.types.is_struct(cells.type):
-        for name, part in zip(cells.type.names, parts_of(cells), strict=True):
-            yield from leaves(part, (*path, name))
-    elif pa.types.is_list(cells.type) or pa.types.is_large_list(cells.type):
-        yield from leaves(cells.flatten(), path)
-    else:
-        yield path, cells
-
-
-def leaf_types(fields: pa.Schema) -> dict[Path, pa.DataType]:
-    """Return the type of each leaf field, keyed by path."""
-    return {path: cells.type for path, cells in leaves(pa.nulls(0, pa.struct(fields)))}
-
-
 def mixed_type_fields(known: pa.Schema | None, found: pa.Schema, both: pa.Schema) -> set[str]:
     """Return the mixed-type fields that are strings in the joined schema `both`.
 
@@ -188,37 +160,10 @@ def mixed_type_fields(known: pa.Schema | None, found: pa.Schema, both: pa.Schema
     return became_text(known or both, both) | became_text(found, both) | (json_columns & text_columns)
 
 
-def became_text(fields: pa.Schema, both: pa.Schema) -> set[str]:
-    """Return the columns in which a value has a non-string type in `fields`, but is a string in `both`."""
-    text_paths = {path for path, kind in leaf_types(both).items() if is_text(kind)}
-
-    names = set()
-    for path, kind in leaf_types(fields).items():
-        is_typed = not is_text(kind) and not pa.types.is_null(kind)
-        if is_typed and any(path[: end + 1] in text_paths for end in range(len(path))):
-            names.add(path[0])
-    return names
-
-
 def _has_json(marks: dict[bytes, bytes]) -> bool:
     """Return whether a field's metadata marks it as containing JSON; see `src/formats/codecs/json_schema/marks.rs`."""
     is_untyped = marks.get(b"strandline.json") in (b"untyped", b"inferred")
     return is_untyped or marks.get(b"strandline.json.places", b"null") != b"null"
-
-
-def retyped(fields: pa.Schema, chosen: Collection[Path], leaf: pa.DataType) -> pa.Schema:
-    """Return the schema with the leaf fields at the `chosen` paths changed to the type `leaf`."""
-
-    def changed(kind: pa.DataType, path: Path) -> pa.DataType:
-        if pa.types.is_struct(kind):
-            return pa.struct([field.with_type(changed(field.type, (*path, field.name))) for field in kind])
-        if pa.types.is_list(kind):
-            return pa.list_(kind.value_field.with_type(changed(kind.value_type, path)))
-        if pa.types.is_large_list(kind):
-            return pa.large_list(kind.value_field.with_type(changed(kind.value_type, path)))
-        return leaf if path in chosen else kind
-
-    return pa.schema(changed(pa.struct(fields), ()))
 
 
 def with_zone(fields: pa.Schema, zone: str | None) -> pa.Schema:

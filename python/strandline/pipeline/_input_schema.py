@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import logging
 from contextlib import suppress
 from functools import partial
@@ -13,23 +12,19 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import empty_table
 from strandline._base.times import is_text
+from strandline._input.batch import DELETED
+from strandline._input.column_types import became_text, decode_schema, encode_schema, leaf_types, leaves, paths, retyped
 from strandline._sql.hints import became_field
 from strandline.pipeline._columns import legacy_record_names
 from strandline.pipeline._fields import (
     as_inferred,
-    became_text,
     column_names,
     concat,
     conformed,
     grown,
-    leaf_types,
-    leaves,
     mixed_type_fields,
-    paths,
-    retyped,
     with_zone,
 )
-from strandline.pipeline._partition_buffer import TOMBSTONE
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
 from strandline.pipeline._sql import references_to
 from strandline.scan import _formats as formats, _reading as reading
@@ -37,20 +32,16 @@ from strandline.scan import _formats as formats, _reading as reading
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
+    from strandline._input.column_types import Path
+    from strandline._jobs.cursor import InputCursor
     from strandline._jobs.topics import Ranges
-    from strandline._strandline import NativeScan, Topic
-    from strandline.pipeline._fields import Path
+    from strandline._strandline import NativeScan
     from strandline.pipeline._specs import Spec
     from strandline.scan import Scan
 
 LOG = logging.getLogger("strandline")
 # A float64 represents every integer up to this value exactly.
 _MAX_EXACT_INTEGER = 2**53
-
-
-def _starts_and_ends(ranges: Ranges) -> list[dict[int, int]]:
-    """Split offset ranges into the `start` and `end` arguments of a scan."""
-    return [{partition: offsets[side] for partition, offsets in ranges.items()} for side in (0, 1)]
 
 
 def _inferred(scan: NativeScan) -> pa.Schema:
@@ -79,14 +70,6 @@ def _saved_format(saved: dict[str, Any], part: str) -> str | None:
     return formats.canonical(saved[part]) if part in saved else None
 
 
-def _decode_schema(text: str | None) -> pa.Schema | None:
-    return pa.ipc.read_schema(pa.py_buffer(base64.b64decode(text))) if text else None
-
-
-def _encode_schema(fields: pa.Schema | None) -> str | None:
-    return base64.b64encode(fields.serialize()).decode() if fields else None
-
-
 class _ReferencedColumns(NamedTuple):
     named: set[str]
     # `None` means all columns.
@@ -101,11 +84,12 @@ class InputSchema:
     value, and is widened by the same rules as in a scan.
     """
 
-    def __init__(self, spec: Spec, name: str, topic: Topic, saved: dict[str, Any]) -> None:
+    def __init__(self, spec: Spec, name: str, cursor: InputCursor, saved: dict[str, Any]) -> None:
         """Restore the formats and fields from `saved`, which is empty or includes an earlier result of `state()`."""
         self.spec = spec
         self.name = name
-        self.topic = topic
+        self._cursor = cursor
+        self.topic = cursor.topic
         self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
 
         # The input's scan options, in which each detected format replaces "auto".
@@ -134,18 +118,18 @@ class InputSchema:
             "value" not in self._undetected_parts and _saved_format(saved, "value") == self.options["value_format"]
         )
         # Saved fields are valid only for the format and date parsing that produced them.
-        saved_fields = _decode_schema(saved.get("fields"))
+        saved_fields = decode_schema(saved.get("fields"))
         # The bare names that have meant a record column in the rows so far.
         self._record_names = {*saved.get("record_names", ())}
         if self.is_legacy:
-            self._record_names = {*RECORD_COLUMNS} - {*self.record_first, *(saved_fields.names if saved_fields else ())}
+            self._record_names = {*RECORD_COLUMNS} - {*self.record_first, *saved_fields.names}
         if not has_same_format or saved.get("dates", False) != self._date_settings(saved_fields):
             saved = {}
-        self.fields = _decode_schema(saved.get("fields"))
+        self.fields = decode_schema(saved.get("fields")) or None
         if declared_schema is not None:
             self.fields = with_zone(pa.schema(declared_schema), self._zone)
         # The schema of the first sample. Its non-null types are fixed.
-        self._fixed_fields = (_decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
+        self._fixed_fields = (decode_schema(saved.get("fixed")) if declared_schema is None else None) or self.fields
         # Incremented whenever the columns may have changed.
         self.revision = 0
 
@@ -193,7 +177,7 @@ class InputSchema:
         """Detect any undetected formats from the records in `ranges`, or from a sample of the whole topic."""
         scan = partial(self.topic.scan, partitions=self.partitions)
         if ranges is not None:
-            scan = partial(self.topic.scan, *_starts_and_ends(ranges), partitions=sorted(ranges))
+            scan = partial(self._cursor.scan, ranges, allow_expired=isinstance(self.input, Table))
 
         for part in sorted(self._undetected_parts):
             if self.input.options[f"{part}_format"] is None:
@@ -239,8 +223,8 @@ class InputSchema:
             "value": self.options["value_format"],
             "decided": sorted(self._auto_detected_parts - self._undetected_parts),
             "dates": self._date_settings(self.fields),
-            "fields": _encode_schema(self.fields),
-            "fixed": _encode_schema(self._fixed_fields)
+            "fields": encode_schema(self.fields),
+            "fixed": encode_schema(self._fixed_fields)
             if self.is_inferred and self._fixed_fields != self.fields
             else None,
             "fractions": self._accepts_fractions,
@@ -467,7 +451,7 @@ class InputSchema:
 
     def with_known_fields(self, table: pa.Table) -> pa.Table:
         """Add the columns from other versions of the registered schema, and remember any new columns."""
-        metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, TOMBSTONE)]
+        metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, DELETED)]
         known = self.field_columns()
         scanned = table.schema
         # Concatenating with empty tables orders the columns, adds the missing ones and unifies their types.

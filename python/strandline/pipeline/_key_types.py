@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline.pipeline._fields import leaf_types, leaves, paths, retyped
+from strandline._input.column_types import leaf_types, leaves, paths, retyped
 from strandline.pipeline._specs import PipelineError
 
 if TYPE_CHECKING:

@@ -8,7 +8,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, integer, text
-from strandline.pipeline._partition_buffer import KEY, NEVER, TIME, TOMBSTONE
+from strandline._input.batch import DELETED
+from strandline.pipeline._partition_buffer import KEY, NEVER, TIME
 from strandline.scan._last_rows import last_of_each_key
 from strandline.scan._row_store import KeyedTable
 
@@ -47,7 +48,7 @@ class KeyedRows:
         self.ttl = ttl
         self.clock = NEVER
         self.schema = pa.schema([*fields, (KEY, pa.large_binary()), (TIME, pa.int64())])
-        # The upserts and deletes since the last commit, with a `TOMBSTONE` column.
+        # The upserts and deletes since the last commit, with a `DELETED` column.
         self.changes: list[pa.Table] = []
         self._table = KeyedTable(self.schema)
         self._swept_at = NEVER
@@ -74,9 +75,9 @@ class KeyedRows:
         return self._table.store.take(self._table.live_rows()[:limit])
 
     def put(self, rows: pa.Table) -> None:
-        """Upsert rows, or delete them where `TOMBSTONE` is true, and record the changes for the next commit."""
-        if TOMBSTONE not in rows.column_names:
-            rows = rows.append_column(TOMBSTONE, pa.repeat(FALSE, rows.num_rows))
+        """Upsert rows, or delete them where `DELETED` is true, and record the changes for the next commit."""
+        if DELETED not in rows.column_names:
+            rows = rows.append_column(DELETED, pa.repeat(FALSE, rows.num_rows))
         if rows.num_rows:
             rows = last_of_each_key(rows, rows[KEY])
             self.restore(rows)
@@ -84,7 +85,7 @@ class KeyedRows:
 
     def restore(self, rows: pa.Table) -> None:
         """Apply changes in order, without recording them."""
-        self._table.upsert(rows.select(self.schema.names).cast(self.schema), rows[KEY], rows[TOMBSTONE])
+        self._table.upsert(rows.select(self.schema.names).cast(self.schema), rows[KEY], rows[DELETED])
 
     def is_expired(self, rows: pa.Table, times: Any) -> Any:
         """Return a mask of the rows whose `ttl` has expired at `times`."""
@@ -100,4 +101,4 @@ class KeyedRows:
             rows = self.get()
             self._swept_at = self.clock
             rows = rows.filter(self.is_expired(rows, self.clock))
-            self.put(rows.append_column(TOMBSTONE, pa.repeat(TRUE, rows.num_rows)))
+            self.put(rows.append_column(DELETED, pa.repeat(TRUE, rows.num_rows)))

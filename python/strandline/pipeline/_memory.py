@@ -16,9 +16,10 @@ import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, empty_table, integer
 from strandline._base.times import cast
+from strandline._input.batch import DELETED, visible
 from strandline.pipeline._fields import concat
 from strandline.pipeline._keyed import KeyedRows, identities
-from strandline.pipeline._partition_buffer import KEY, NEVER, TIME, TOMBSTONE, visible
+from strandline.pipeline._partition_buffer import KEY, NEVER, TIME
 from strandline.pipeline._specs import PipelineError
 from strandline.pipeline._windows import ordering_times
 
@@ -195,7 +196,7 @@ class StateStore:
 
         if state.ttl is not None and is_keyed:
             # Every input row renews its key's `ttl`, even if the result does not update that key.
-            changes.insert(0, given.append_column(TOMBSTONE, pa.repeat(FALSE, given.num_rows)))
+            changes.insert(0, given.append_column(DELETED, pa.repeat(FALSE, given.num_rows)))
         if changes:
             rows = pa.concat_tables(changes)
             if state.ttl is not None:
@@ -207,7 +208,7 @@ class StateStore:
             state.advance(pc.max(spans["last"]).as_py())
 
     def _result_to_changes(self, name: str, result: pa.Table) -> pa.Table:
-        """Cast a result to the state's schema, and add the `KEY`, `TIME` and `TOMBSTONE` columns."""
+        """Cast a result to the state's schema, and add the `KEY`, `TIME` and `DELETED` columns."""
         state = self.spec.states[name]
         description = f"the result for {name}"
         count = result.num_rows
@@ -229,12 +230,12 @@ class StateStore:
         internal = {
             KEY: identities(map(columns.get, state.key)),
             TIME: pa.nulls(count, pa.int64()),
-            TOMBSTONE: is_deleted,
+            DELETED: is_deleted,
         }
         return pa.table(columns | internal)
 
     def _require_seen(self, name: str, changes: pa.Table, spans: pa.Table) -> None:
-        replaced = changes[KEY].filter(pc.invert(changes[TOMBSTONE]))
+        replaced = changes[KEY].filter(pc.invert(changes[DELETED]))
         if self.rows[name].has_others(replaced, spans[KEY]):
             message = (
                 f"pipeline {self.spec.name!r} would replace a row of state {name!r} that its query did not receive"

@@ -14,16 +14,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
+from strandline._input.batch import INTERNAL_PREFIX, OFFSET, visible
 from strandline.pipeline._fields import concat
-from strandline.pipeline._partition_buffer import (
-    ENDLESS,
-    INTERNAL_PREFIX,
-    NEVER,
-    OFFSET,
-    count_before,
-    plausible_times,
-    visible,
-)
+from strandline.pipeline._partition_buffer import ENDLESS, NEVER, count_before, plausible_times
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, integer, integers, null, text
+from strandline._input.batch import INTERNAL_PREFIX, OFFSET, PROBLEM
 from strandline.pipeline._grid import DAY
 
 if TYPE_CHECKING:
@@ -26,20 +27,14 @@ if TYPE_CHECKING:
 
 # Identifies an input partition: the input's name and the partition number.
 PartitionId = tuple[str, int]
-# The prefix of internal columns. It uses control characters, because user fields may start with underscores.
-INTERNAL_PREFIX = "\x1f\x1f"
-# Columns that the reader adds to each row. `ERROR` is the reason why a record could not be decoded.
-PARTITION = INTERNAL_PREFIX + "partition"
-OFFSET = INTERNAL_PREFIX + "offset"
-STAMP = INTERNAL_PREFIX + "timestamp"
+# A row's record timestamp and event time, in milliseconds.
+STAMP = INTERNAL_PREFIX + "stamp"
 TIME = INTERNAL_PREFIX + "time"
-ERROR = INTERNAL_PREFIX + "error"
 # The partition's clock just before the row, and the reason why the row was rejected.
 CLOCK = INTERNAL_PREFIX + "clock"
 REASON = INTERNAL_PREFIX + "reason"
-# The encoded key of a table, state or session row, and whether the record is a tombstone.
+# The encoded key of a table, state or session row.
 KEY = INTERNAL_PREFIX + "key"
-TOMBSTONE = INTERNAL_PREFIX + "tombstone"
 # The bounds of a row's session, and a full-precision copy of the time column for sorting.
 START = INTERNAL_PREFIX + "start"
 END = INTERNAL_PREFIX + "end"
@@ -102,11 +97,6 @@ class CheckedRows(NamedTuple):
     clocks_before: Any
 
 
-def visible(table: pa.Table) -> pa.Table:
-    """Return a table without its internal columns."""
-    return table.select([name for name in table.column_names if not name.startswith(INTERNAL_PREFIX)])
-
-
 def floor(times: Any, grid: Grid) -> Any:
     """Round an array of times down to the starts of their windows."""
     size = integer(grid.size if grid.is_fixed else DAY)
@@ -165,7 +155,7 @@ def count_before(column: Any, value: int) -> int:
 def plausible_times(rows: pa.Table) -> Any:
     """Return the rows' event times, with null for rows that are undecodable or too far in the future."""
     is_too_early = pc.greater(rows[TIME], pc.add(rows[STAMP], integer(MAX_AHEAD_MS)))
-    is_implausible = pc.or_kleene(is_too_early, rows[ERROR].is_valid())
+    is_implausible = pc.or_kleene(is_too_early, rows[PROBLEM].is_valid())
     if not pc.any(is_implausible).as_py():
         return rows[TIME]
     return pc.if_else(is_implausible.fill_null(FALSE), _NULL, rows[TIME])
@@ -337,7 +327,7 @@ class PartitionBuffer:
     ) -> CheckedRows:
         times = rows[TIME].chunk(0)
         is_too_early = pc.greater(times, pc.add(rows[STAMP].chunk(0), integer(MAX_AHEAD_MS)))
-        unusable = _rejected(rows[ERROR].chunk(0), times.is_null(), text(NO_TIME))
+        unusable = _rejected(rows[PROBLEM].chunk(0), times.is_null(), text(NO_TIME))
         reasons = _rejected(unusable, is_too_early, text(TOO_EARLY))
 
         valid_times = times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)

@@ -12,6 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.times import as_dates, cast, in_zone, is_text, parse_times
+from strandline._input.batch import DELETED, OFFSET, PARTITION, PROBLEM
 from strandline._schemas import has_columns, to_arrow
 from strandline._strandline import _first_misfit
 from strandline.errors import TopicAuthorizationFailedError, UnknownTopicOrPartitionError
@@ -25,7 +26,7 @@ from strandline.pipeline._inputs import Reader, by_partition
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
 from strandline.pipeline._outputs import record_timestamps
-from strandline.pipeline._partition_buffer import ERROR, KEY, NEVER, OFFSET, PARTITION, REASON, STAMP, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, NEVER, REASON, STAMP
 from strandline.pipeline._query import column_errors, to_table
 from strandline.pipeline._sessions import create_windows
 from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
@@ -78,7 +79,8 @@ def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> I
 
     rows = {}
     for name in spec.rows:
-        table = readers[name].read({index: (min(first, last), last) for index, (first, last) in ranges[name].items()})
+        ordered = {index: (min(first, last), last) for index, (first, last) in ranges[name].items()}
+        table = readers[name].read(ordered).rows
         table = table if end_time is None else table.filter(pc.less(table[STAMP], end_time))
         rows[name] = concat([readers[name].empty(), table])
 
@@ -103,7 +105,7 @@ def _table(reader: Reader) -> pa.Table:
     key_format: KeyReading = input_key_format if input_key_format != "schema" else "binary"
     no_records = other_topic.scan("latest", key_format=key_format, headers=reader.wants_headers, limit=0)
     metadata = no_records.drop("value").to_pyarrow().schema
-    internal = {KEY: metadata.field("key").type, TOMBSTONE: pa.bool_()}
+    internal = {KEY: metadata.field("key").type, DELETED: pa.bool_()}
     schema = pa.schema([*metadata, *reader.schema.field_columns(), *internal.items()])
     return prepare_input(reader.spec, reader.name, with_field_names(schema.empty_table(), []), {})
 
@@ -141,13 +143,13 @@ def _prepare_frame(spec: Spec, name: str, table: pa.Table) -> pa.Table:
         OFFSET: pa.arange(0, row_count),
         # `NEVER` is the lowest time, so its negation keeps any start position from skipping these rows.
         STAMP: pa.repeat(-NEVER, row_count),
-        ERROR: pa.nulls(row_count, pa.string()),
+        PROBLEM: pa.nulls(row_count, pa.string()),
     }
     for column, source in (("partition", PARTITION), ("offset", OFFSET)):
         if column in referenced_columns and column not in table.column_names:
             internal[column] = internal[source]
     if name in spec.tables:
-        internal |= {KEY: _record_keys(name, table, time_or_key_column), TOMBSTONE: pa.repeat(False, row_count)}
+        internal |= {KEY: _record_keys(name, table, time_or_key_column), DELETED: pa.repeat(False, row_count)}
 
     for column, values in internal.items():
         table = table.append_column(column, values)

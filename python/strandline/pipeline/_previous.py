@@ -14,9 +14,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import FALSE, TRUE, combined, integers
+from strandline._input.batch import DELETED
 from strandline.pipeline._fields import at_path, concat
 from strandline.pipeline._keyed import KeyedRows, identities
-from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE, between
+from strandline.pipeline._partition_buffer import KEY, TIME, between
 from strandline.pipeline._time_order import in_time_order, with_time_columns_only
 
 if TYPE_CHECKING:
@@ -89,7 +90,7 @@ class PreviousRows:
         (rows,) = self.tables
         if self._stored_bytes > 2 * rows.nbytes + _SLACK_BYTES:
             obsolete = self.records.get()
-            self.records.put(obsolete.append_column(TOMBSTONE, pa.repeat(TRUE, obsolete.num_rows)))
+            self.records.put(obsolete.append_column(DELETED, pa.repeat(TRUE, obsolete.num_rows)))
             self._stored_bytes = 0
             self._store(rows)
         else:

@@ -19,6 +19,8 @@ import pyarrow.compute as pc
 from strandline._base.arrow import as_table, integer, integers
 from strandline._base.optional import imported, needs
 from strandline._base.times import millis_of
+from strandline._input.batch import INTERNAL_PREFIX, visible
+from strandline._input.column_types import leaf_types
 from strandline._schemas import is_by_topic
 from strandline._sending.frames import exported, written
 from strandline._sending.objects import groups_of, has_inner_nanos, has_one_type
@@ -26,9 +28,9 @@ from strandline._sql import hints, nanoseconds
 from strandline._strandline import _first_misfit
 from strandline.pipeline import _copying as copying, _untyped as untyped
 from strandline.pipeline._duck import durations, for_sql, relation_to_table
-from strandline.pipeline._fields import concat, leaf_types
+from strandline.pipeline._fields import concat
 from strandline.pipeline._outputs import with_placeholders
-from strandline.pipeline._partition_buffer import END, INTERNAL_PREFIX, TIME, floor, is_sorted, visible
+from strandline.pipeline._partition_buffer import END, TIME, floor, is_sorted
 from strandline.pipeline._specs import IS_PREVIOUS, PipelineError
 from strandline.pipeline._sql import parsed, references_to
 from strandline.pipeline._time_order import in_time_order, with_time_columns_only
@@ -38,7 +40,7 @@ from strandline.scan._arrays import has
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
 
-    from strandline.pipeline._fields import Path
+    from strandline._input.column_types import Path
     from strandline.pipeline._grid import Grid
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._windows import Call

@@ -9,12 +9,13 @@ from typing import TYPE_CHECKING, Any
 
 from strandline import errors
 from strandline._base.arrow import empty_table
+from strandline._input.batch import PROBLEM
+from strandline._input.job_input import Budget
 from strandline.pipeline._checks import BatchingCheck
 from strandline.pipeline._input_schema import search_all
 from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._key_types import with_stable_keys
 from strandline.pipeline._merge import merged, ranked
-from strandline.pipeline._partition_buffer import ERROR
 from strandline.pipeline._query import NO_TOPIC, column_errors
 from strandline.pipeline._read_budget import MIN_BATCH_BYTES
 from strandline.pipeline._specs import PipelineError
@@ -133,8 +134,8 @@ class QueryCalls:
 
             # The records may have been deleted since, or may precede the start position and be undecodable.
             with suppress(errors.OffsetOutOfRangeError, PipelineError):
-                table = reader.read_within(ranges, MIN_BATCH_BYTES, MIN_BATCH_BYTES).rows
-                if parts := [ranked(part) for _, part in by_partition(table.filter(table[ERROR].is_null()))]:
+                table = reader.read(ranges, Budget(MIN_BATCH_BYTES, MIN_BATCH_BYTES)).rows
+                if parts := [ranked(part) for _, part in by_partition(table.filter(table[PROBLEM].is_null()))]:
                     rows[name] = [merged(parts, self._spec.sql.columns)]
         return Call(rows)
 

@@ -6,6 +6,7 @@ import math
 from typing import TYPE_CHECKING
 
 from strandline._base.partitions import OffsetRange
+from strandline._input.job_input import Budget
 from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._merge import PartitionRows
 from strandline.pipeline._partition_buffer import PartitionId
@@ -104,9 +105,9 @@ class ReadAhead:
             if not wanted:
                 continue
             input_bytes = max_bytes * len(wanted) // len(ranges)
-            table, covered = self._readers[name].read_within(wanted, input_bytes, share_bytes)
+            batch = self._readers[name].read(wanted, Budget(input_bytes, share_bytes))
 
-            tables = dict(by_partition(table))
-            for partition, (_, end) in covered.items():
+            tables = dict(by_partition(batch.rows))
+            for partition, end in batch.ends.items():
                 parts[name, partition] = PartitionRows(tables.get(partition), end)
         return parts

@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer
+from strandline._input.batch import DELETED, OFFSET, PARTITION, PROBLEM
+from strandline._input.job_input import Budget
+from strandline._input.keys import first_keyless
 from strandline.pipeline._fields import concat
-from strandline.pipeline._partition_buffer import ERROR, KEY, OFFSET, PARTITION, STAMP, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, STAMP
 from strandline.pipeline._read_budget import batch_bytes, partition_share
 from strandline.pipeline._specs import PipelineError
 from strandline.scan._index import RowIndex
@@ -53,19 +56,20 @@ class KeptTable:
         is_load = self._records is None
         max_bytes = batch_bytes(self.reader.spec.memory)
         while unread := self._next_ranges(ends):
-            table, covered = self.reader.read_within(unread, max_bytes, partition_share(max_bytes, len(unread)))
+            batch = self.reader.read(unread, Budget(max_bytes, partition_share(max_bytes, len(unread))))
+            table = batch.rows
 
             # The key field's first value changes the type of the key column.
             has_new_key_type = self._records is not None and self._key_type(self._records) != self._key_type(table)
-            may_have_missed_tombstones = self.reader.had_gaps and not is_load
+            may_have_missed_tombstones = bool(batch.possible_gaps) and not is_load
             if has_new_key_type or may_have_missed_tombstones:
                 is_load = True
                 self._clear()
                 continue
 
             if table.num_rows:
-                self._add_records(table.filter(table[ERROR].is_null()))
-            self.next_offsets.update({partition: end for partition, (_, end) in covered.items()})
+                self._add_records(table.filter(table[PROBLEM].is_null()))
+            self.next_offsets.update(batch.ends)
 
         # Combine the chunks only after the last read, because each time copies the whole table.
         records = self._records
@@ -115,18 +119,13 @@ class KeptTable:
 
     def _require_keys(self, rows: pa.Table) -> None:
         reader = self.reader
-        if not rows[KEY].null_count or reader.input.options["errors"] != "raise":
-            return
-
-        keyless = rows.filter(pc.and_not(rows[KEY].is_null(), rows[TOMBSTONE]))
-        if keyless.num_rows:
-            record = f"the record at offset {keyless[OFFSET][0]} of {reader.input.topic}-{keyless[PARTITION][0]}"
+        if reader.input.options["errors"] == "raise" and (record := first_keyless(reader.input.topic, rows, rows[KEY])):
             problem = f"table {reader.name!r} of pipeline {reader.spec.name!r} would omit {record}, which has no key"
             advice = 'pass key= to sl.table to identify rows by a field, or errors="null" to skip such records'
             raise PipelineError(f"{problem}: {advice}")
 
     def _index_records(self, rows: pa.Table) -> None:
-        self._index.apply(rows[KEY], partitions=rows[PARTITION], timestamps=rows[STAMP], tombstones=rows[TOMBSTONE])
+        self._index.apply(rows[KEY], partitions=rows[PARTITION], timestamps=rows[STAMP], tombstones=rows[DELETED])
 
     def _key_type(self, rows: pa.Table) -> pa.DataType | None:
         key = self.reader.spec.tables[self.reader.name].key

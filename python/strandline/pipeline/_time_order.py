@@ -8,7 +8,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import combined
-from strandline.pipeline._partition_buffer import END, EXACT, INTERNAL_PREFIX, START, TIME, is_sorted
+from strandline._input.batch import INTERNAL_PREFIX
+from strandline.pipeline._partition_buffer import END, EXACT, START, TIME, is_sorted
 
 if TYPE_CHECKING:
     from strandline.pipeline._specs import Rows

@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, NamedTuple
 import pyarrow as pa
 
 from strandline._base.times import is_text
-from strandline.pipeline._fields import conformed, leaf_types, retyped
+from strandline._input.column_types import leaf_types, retyped
+from strandline.pipeline._fields import conformed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from strandline.pipeline._fields import Path
+    from strandline._input.column_types import Path
 
 Tables = dict[str, pa.Table]
 

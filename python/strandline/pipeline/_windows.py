@@ -14,17 +14,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer, text
+from strandline._input.batch import OFFSET, PROBLEM
 from strandline.pipeline._fields import concat
 from strandline.pipeline._merge import RANK, merged
 from strandline.pipeline._partition_buffer import (
     CLOCK,
     END,
     ENDLESS,
-    ERROR,
     LATE,
     NEVER,
     NO_TIME,
-    OFFSET,
     REASON,
     STAMP,
     START,
@@ -331,7 +330,7 @@ class Windows:
         buffer.rows_ahead += rows.num_rows
         buffer.bytes_ahead += rows.nbytes
         if self.spec.grid is None:
-            reasons = rows[ERROR]
+            reasons = rows[PROBLEM]
             times = buffer.times_outside_span(rows, plausible_times(rows)).fill_null(integer(NEVER))
             buffer.clock = max(buffer.clock, pc.max(times).as_py())
             accepted = rows
@@ -411,7 +410,7 @@ class Windows:
         if (first := self.spec.first_like(key[0])) != key[0]:
             rows = rows.filter(pc.invert(pc.is_in(rows[REASON], pa.array([LATE, NO_TIME, TOO_EARLY]))))
             if self.spec.rows[first].options.get("columns") == self.spec.rows[key[0]].options.get("columns"):
-                rows = rows.filter(rows[ERROR].is_null())
+                rows = rows.filter(rows[PROBLEM].is_null())
         return rows if rows.num_rows else None
 
     def move(self, keys: Iterable[PartitionId], clock: int) -> None:

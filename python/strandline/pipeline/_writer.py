@@ -12,12 +12,13 @@ import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.arrow import FALSE, integers, text
+from strandline._input.batch import OFFSET, PARTITION, visible
 from strandline._jobs import topics
 from strandline._jobs.log import State, StateFormat, StateLog
 from strandline._jobs.topic_configs import COMPACTED, DEFAULT_CONFIGS, TopicConfigs
 from strandline.pipeline._copying import RECORD_KEY, value_columns, without_hidden
 from strandline.pipeline._outputs import for_schema, record_timestamps, warn_of_float_keys
-from strandline.pipeline._partition_buffer import OFFSET, PARTITION, REASON, STAMP, TEXT, visible
+from strandline.pipeline._partition_buffer import REASON, STAMP, TEXT
 from strandline.pipeline._watermarks import retirement, topic_of
 from strandline.scan import _cleared as cleared
 

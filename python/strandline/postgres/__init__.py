@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Literal
 
 from strandline._base.arguments import convert
 from strandline._base.optional import needs
-from strandline._delivery.specs import SinkSpec
+from strandline._input.specs import SinkSpec
 from strandline._jobs.job import BaseJob
 from strandline._jobs.status import PipelineStatus
 from strandline._schemas import for_scan, plain

@@ -12,7 +12,7 @@ from strandline.postgres._sink_state import table_exists
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from strandline._delivery.specs import SinkSpec
+    from strandline._input.specs import SinkSpec
     from strandline.postgres._database import Connection
     from strandline.postgres._target import Target
 

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from strandline._base.clients import Connected
-    from strandline._delivery.specs import SinkSpec
     from strandline._delivery.target import Checkpoint
+    from strandline._input.specs import SinkSpec
     from strandline._jobs.description import Description
     from strandline._sql.table_version import Bookmark, TableVersion
     from strandline.postgres._database import Connection

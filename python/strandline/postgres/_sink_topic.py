@@ -10,9 +10,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer, text
-from strandline._delivery.batch import Reason, flag, with_column
 from strandline._delivery.sink import SinkTarget
 from strandline._delivery.text_reader import TableColumns
+from strandline._input.batch import Reason, flag, with_column
 from strandline._sql.capture_state import BYTEA, TIMESTAMP, TIMESTAMPTZ
 from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
@@ -23,9 +23,10 @@ from strandline.postgres._preflight import cautions
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from strandline._delivery.batch import Batch, InvalidRecord
     from strandline._delivery.sink import BaseSinkRunner
     from strandline._delivery.target import Checkpoint
+    from strandline._input.batch import Batch
+    from strandline._input.declared import Rejected
     from strandline.postgres._database import Connection
     from strandline.postgres._sink_state import Claim, Saved
     from strandline.postgres._target import Target
@@ -126,7 +127,7 @@ class PostgresTarget(SinkTarget):
         """Save the checkpoint, the rows and the rejected records in one transaction."""
         db = self._db
         checkpoint = checkpoint._replace(named_columns=self.named_columns)
-        if batch.rows is not None:
+        if batch.rows.num_rows:
             names = set(batch.rows.column_names)
             target = replace(self._target, written=[column for column in self._target.written if column.name in names])
             if target != self._staged_target:
@@ -162,13 +163,13 @@ class PostgresTarget(SinkTarget):
             return Reason.MISSING_REFERENCE, f"{problem} (sinks do not write rows in foreign key dependency order)"
         return Reason.TABLE_MISMATCH, problem
 
-    def write_rejected(self, records: Iterable[tuple[InvalidRecord, bytes | None]]) -> str:
+    def write_rejected(self, records: Iterable[Rejected]) -> str:
         """Copy invalid records to the table `strandline_rejected`, and return its name."""
         spec = self.runner.spec
         table = quoted(self._target.schema, "strandline_rejected")
         statement = f'COPY {table} (name, topic, partition, "offset", reason, value) FROM STDIN'
         with self._db.cursor().copy(statement) as copy:
-            for record, value in records:
+            for record, _, value in records:
                 # PostgreSQL text cannot contain a NUL character.
                 problem = record.problem.replace("\0", "\\u0000")
                 copy.write_row([spec.name, spec.topic, record.partition, record.offset, problem, value])

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 
-from strandline._delivery.specs import raise_first_problem
+from strandline._input.specs import raise_first_problem
 
 
 @dataclass(frozen=True)

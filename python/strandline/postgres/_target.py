@@ -16,14 +16,14 @@ import pyarrow.compute as pc
 import pyarrow.csv
 
 from strandline._base.arrow import integer
-from strandline._delivery.batch import DELETED
+from strandline._input.batch import DELETED
 from strandline._sql.capture_state import TIMESTAMP
 from strandline._sql.tables import quoted
 from strandline.errors import PipelineError
 from strandline.postgres._database import one, table_name
 
 if TYPE_CHECKING:
-    from strandline._delivery.specs import SinkSpec
+    from strandline._input.specs import SinkSpec
     from strandline.postgres._database import Connection
 
 STAGE = "pg_temp.strandline_stage"

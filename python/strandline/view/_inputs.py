@@ -10,10 +10,11 @@ from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from strandline import errors
 from strandline._base.clock import monotonic
+from strandline._input.batch import DELETED, OFFSET, PARTITION, POSITIONS, TIMESTAMP
+from strandline._input.keys import first_keyless
 from strandline._jobs.epochs import LeaderEpochs
 from strandline._jobs.origins import topic_id
 from strandline._sql.tables import quoted
@@ -21,7 +22,7 @@ from strandline.scan import Scan, _latest as latest
 from strandline.scan._arrays import without_views
 from strandline.scan._index import RowIndex
 from strandline.scan._selection import selected
-from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, JobSource, Outgrown
+from strandline.view._sources import JobSource, Outgrown
 from strandline.view._streamed_rows import StreamedRows
 from strandline.view._table_rows import RowsTooLarge, TableRows
 
@@ -299,30 +300,23 @@ class LatestRecords(Input):
 
     def _read_keys(self, records: NativeScan) -> bool:
         """Apply the keys of these records to the index. Return whether their offsets have gaps."""
-        names = ["key", "partition", "offset", "timestamp"]
-        scan = latest.shaped(self.source.topic, records, columns=names, tombstones="tombstone")
-        reader = scan._native.batches(views=False)
+        topic = self.source.topic
+        columns = {"key": "key"} | {name: content for content, name in POSITIONS.items()}
+        reader = latest.shaped(topic, records, columns=columns, tombstones=DELETED)._native.batches(views=False)
         for batch in map(pa.record_batch, reader):
             self._pause(0)
-            if batch["key"].null_count and not self.source.skips_keyless:
-                _require_keys(self.source.topic.name, batch)
+            if not self.source.skips_keyless and (record := first_keyless(topic.name, batch, batch["key"])):
+                advice = 'send records with key=, or pass errors="null" to skip those without a key'
+                raise ValueError(f"{record} has no key, so the latest record per key would omit it: {advice}")
             self.rows.index.apply(
                 batch["key"],
-                partitions=batch["partition"],
-                offsets=batch["offset"],
-                timestamps=batch["timestamp"],
-                tombstones=batch["tombstone"],
+                partitions=batch[PARTITION],
+                offsets=batch[OFFSET],
+                timestamps=batch[TIMESTAMP],
+                tombstones=batch[DELETED],
             )
             self.read_count += batch.num_rows
         return reader.has_gaps
-
-
-def _require_keys(topic: str, records: pa.RecordBatch) -> None:
-    keyless = records.filter(pc.and_not(records["key"].is_null(), records["tombstone"]))
-    if keyless.num_rows:
-        record = f"the record at offset {keyless['offset'][0]} of {topic}-{keyless['partition'][0]}"
-        advice = 'send records with key=, or pass errors="null" to skip those without a key'
-        raise ValueError(f"{record} has no key, so the latest record per key would omit it: {advice}")
 
 
 def _added_records(records: NativeScan, commit: Commit) -> NativeScan:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 
 from strandline._base.arrow import empty_table
+from strandline._input.batch import position_columns, with_positions
+from strandline._input.job_input import has_non_null
 from strandline._jobs.origins import topic_id
 from strandline._jobs.topic_configs import warn_of_skipped_check
 from strandline._schemas import plain
@@ -22,10 +24,6 @@ if TYPE_CHECKING:
     from strandline._sql.job_tables import Found
     from strandline._sql.syntax import TableReferences
     from strandline._strandline import NativeScan, Topic
-
-# An input's internal columns. The prefix is a control character because field names can start with underscores.
-PARTITION, OFFSET, TIMESTAMP = (f"\x1f{name}" for name in ("partition", "offset", "timestamp"))
-_POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
 
 
 class Outgrown(Exception):
@@ -219,17 +217,12 @@ class TopicSource(Source):
             binary_parts.append("key")
         if value_format == "binary":
             binary_parts.append("value")
-        self._all_null_parts = [part for part in binary_parts if not self._has_non_null(records, part)]
+        self._all_null_parts = [part for part in binary_parts if not has_non_null(self.topic, records, part)]
         self.lacks_values = "value" in self._all_null_parts
 
     def _spelled(self, scan: NativeScan) -> NativeScan:
         record_first = query_columns.record_first_names(self._references) if self.is_legacy else []
         return query_columns.spelled(scan, self._references, record_first)
-
-    def _has_non_null(self, records: NativeScan, part: str) -> bool:
-        """Return whether any record has a non-null `part`, which is "key" or "value"."""
-        batches = latest.shaped(self.topic, records, columns=[part]).to_batches()
-        return any(batch[part].null_count < batch.num_rows for batch in batches)
 
     def widen(self, records: NativeScan) -> None:
         """Widen the column types to fit every value in these records."""
@@ -244,22 +237,17 @@ class TopicSource(Source):
         return pa.Table.from_batches([self._with_internal_names(batch)])
 
     def _with_positions(self, records: NativeScan) -> NativeScan:
-        contents = {content for _, content in self.shape.columns}
-        missing = [(name, content) for content, name in _POSITIONS.items() if content not in contents]
-        return self.shape.over(records, [] if self.is_keyed else missing)
+        return self.shape.over(records, []) if self.is_keyed else with_positions(self.shape, records)
 
     def _with_internal_names(self, batch: pa.RecordBatch) -> pa.RecordBatch:
         """Copy any selected position columns to their internal names, unless the input is keyed."""
-        if self.is_keyed:
-            return batch
-        for content, name in {content: name for name, content in self.shape.columns}.items():
-            if content in _POSITIONS:
-                batch = batch.append_column(_POSITIONS[content], batch[name])
+        for name, cells in () if self.is_keyed else position_columns(self.shape, batch).items():
+            batch = batch.append_column(name, cells)
         return batch
 
     def rows(self, records: NativeScan) -> Iterator[pa.RecordBatch]:
         """Yield a row for each record, adding `PARTITION`, `OFFSET` and `TIMESTAMP` unless the input is keyed."""
-        if any(self._has_non_null(records, part) for part in self._all_null_parts):
+        if any(has_non_null(self.topic, records, part) for part in self._all_null_parts):
             raise Outgrown
 
         reader = self._with_positions(records).batches(views=False, whole=True)

@@ -8,10 +8,12 @@ from typing import TYPE_CHECKING, Any
 import duckdb
 import pyarrow as pa
 
+from strandline._base.times import is_text
+from strandline._input.batch import OFFSET, PARTITION, TIMESTAMP
 from strandline._jobs.topics import RECORD_COLUMNS
 from strandline._sql import syntax
 from strandline._sql.hints import became_field
-from strandline.view._sources import OFFSET, PARTITION, TIMESTAMP, JobSource, TopicSource
+from strandline.view._sources import JobSource, TopicSource
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -19,8 +21,6 @@ if TYPE_CHECKING:
     from strandline._sql.syntax import Name
     from strandline.view._inputs import Input
     from strandline.view._live_query import LiveQuery
-
-_TEXT_TYPES = (pa.string(), pa.large_string(), pa.string_view())
 
 
 class TypeChanges:
@@ -63,7 +63,7 @@ class TypeChanges:
                 raise ValueError(became_field(table, parts[0]))
             elif _is_numeric(data_type) or pa.types.is_temporal(data_type):
                 expected[path] = "numeric" if _is_numeric(data_type) else "temporal"
-            elif path in previous and data_type in _TEXT_TYPES:
+            elif path in previous and is_text(data_type):
                 if (is_inferred or is_view) and _is_used_without_cast(query.spec.text, parts):
                     raise ValueError(_became_text(table, path, previous[path], is_inferred=is_inferred))
                 # Removing the offending rows can restore an inferred type, so keep expecting it.

@@ -13,8 +13,9 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
-from strandline._delivery import text_reader as rows
+from strandline._delivery import text_reader
 from strandline._delivery.target import Checkpoint
+from strandline._input import declared
 from strandline._jobs.run import Run
 from strandline.postgres import _target as target
 from strandline.postgres._sink import SinkRunner
@@ -205,8 +206,8 @@ def test_unknown_field_in_a_single_record_stops_the_sink(case: Case) -> None:
 
 
 def test_micro_batch_cut_short_by_byte_limit_skips_no_records(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rows, "MICRO_BATCH_BYTES", 1)
-    monkeypatch.setattr(rows, "_SCANNED_ROWS", 7)
+    monkeypatch.setattr(declared, "MICRO_BATCH_BYTES", 1)
+    monkeypatch.setattr(text_reader.Reader, "batch_rows", 7)
     case.db("CREATE TABLE t (id int)")
     case.cluster.create_topic(case.name, num_partitions=3)
     with case.cluster.producer() as producer:
@@ -216,7 +217,7 @@ def test_micro_batch_cut_short_by_byte_limit_skips_no_records(case: Case, monkey
 
 
 def test_backlog_of_large_records_is_written_within_the_byte_limit(case: Case, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rows, "MICRO_BATCH_BYTES", 4 << 20)
+    monkeypatch.setattr(declared, "MICRO_BATCH_BYTES", 4 << 20)
     case.db("CREATE TABLE t (id int, image text)")
     case.send(*({"id": number, "image": "x" * 1_000_000} for number in range(42)))
 

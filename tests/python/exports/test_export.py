@@ -201,7 +201,7 @@ def test_micro_batch_is_written_after_interval_or_when_full(lake: Lake, monkeypa
         until("it has seen the records", lambda: live.status().lag == 4)
         assert lake.paths() == []
         # The second record exceeds this size.
-        monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 100)
+        monkeypatch.setattr("strandline._input.declared.MICRO_BATCH_BYTES", 100)
         monkeypatch.setattr("strandline.export._topic_target.MICRO_BATCH_BYTES", 1)
         until("it has written them", lambda: live.status().written == 4)
     assert len(lake.paths()) == 2

@@ -6,7 +6,9 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from strandline.export import _reader
+from strandline._input import declared
+from strandline._input.batch import Batch
+from strandline.export import _reader, _topic_target
 from support.lakes import Lake
 
 RECORD_BYTES = 1_000_000
@@ -21,13 +23,13 @@ def send_images(lake: Lake) -> None:
 
 @pytest.mark.parametrize("budget", [BUDGET, RECORD_BYTES // 2], ids=["several-records", "less-than-a-record"])
 def test_micro_batches_stay_within_the_budget(files: Lake, monkeypatch: pytest.MonkeyPatch, budget: int) -> None:
-    monkeypatch.setattr(_reader, "MICRO_BATCH_BYTES", budget)
+    monkeypatch.setattr(declared, "MICRO_BATCH_BYTES", budget)
     sizes = []
     read = _reader.Reader.read
 
-    def measured(self: _reader.Reader, *arguments: Any) -> _reader.MicroBatch:
+    def measured(self: _reader.Reader, *arguments: Any) -> Batch:
         batch = read(self, *arguments)
-        sizes.append(0 if batch.rows is None else batch.rows.nbytes)
+        sizes.append(batch.rows.nbytes)
         return batch
 
     monkeypatch.setattr(_reader.Reader, "read", measured)
@@ -42,14 +44,13 @@ def test_micro_batches_stay_within_the_budget(files: Lake, monkeypatch: pytest.M
 
 def test_large_rejected_records_are_read_in_batches(files: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
     counts = []
-    rejections = _reader.Reader.rejections
 
-    def measured(self: _reader.Reader, *arguments: Any) -> Any:
-        for rejected in rejections(self, *arguments):
-            counts.append(rejected.num_rows)
+    def measured(*arguments: Any) -> Any:
+        for rejected in declared.with_originals(*arguments):
+            counts.append(len(rejected))
             yield rejected
 
-    monkeypatch.setattr(_reader.Reader, "rejections", measured)
+    monkeypatch.setattr(_topic_target, "with_originals", measured)
     send_images(files)
     files.send([{"n": -1}], partition=1)
     schema = pa.schema([pa.field("id", pa.int64(), nullable=False)])

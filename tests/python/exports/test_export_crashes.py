@@ -49,10 +49,10 @@ def test_export_is_exactly_once_despite_crashes_around_commits_and_writes(
 
     for owner, name in [(StateLog, "commit"), (LocalFiles, "put"), (DeltaTarget, "write")]:
         crash_around(owner, name)
-    monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 3)
+    monkeypatch.setattr("strandline.export._reader.Reader.batch_rows", 3)
     for turn in range(12):
         lake.send([*sales(range(6 * turn, 6 * turn + 6)), {"n": f"misfit {turn}"}])
-        monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", rng.choice([1, 1 << 20]))
+        monkeypatch.setattr("strandline._input.declared.MICRO_BATCH_BYTES", rng.choice([1, 1 << 20]))
         with suppress(CrashError):
             lake.run(**BY_SHOP, errors="reject")
     monkeypatch.undo()

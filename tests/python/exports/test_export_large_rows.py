@@ -45,9 +45,9 @@ KEYS: dict[str, tuple[pa.DataType, list[Any]]] = {
 # Exports each topic in small micro-batches, and prints the peak memory of the process after each.
 PEAK_MEMORY = f"""
 import sys, strandline as sl
-from strandline.export import _reader
+from strandline._input import declared
 
-_reader.MICRO_BATCH_BYTES = {BUDGET}
+declared.MICRO_BATCH_BYTES = {BUDGET}
 with sl.connect(sys.argv[1]) as client:
     for topic in ("few", "many"):
         options = {{"format": "delta", "key": "key", "key_format": "text", "value_format": "binary"}}

@@ -26,8 +26,8 @@ each_reset = pytest.mark.parametrize("argument", ["start", "clear"])
 
 @pytest.fixture
 def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline.export._reader.BATCH_ROWS", 1)
-    monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
+    monkeypatch.setattr("strandline.export._reader.Reader.batch_rows", 1)
+    monkeypatch.setattr("strandline._input.declared.MICRO_BATCH_BYTES", 1)
 
 
 @pytest.mark.matrix
@@ -371,7 +371,7 @@ def test_a_dropped_column_is_null(table: Lake, caplog: pytest.LogCaptureFixture)
 
 
 def test_a_column_that_was_added_later_does_not_stop_a_backfill(table: Lake, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
+    monkeypatch.setattr("strandline._input.declared.MICRO_BATCH_BYTES", 1)
     rows = [{"n": 1, "note": "undeclared"}, {"n": 2, "note": "undeclared", "city": "Rome"}]
     table.send([{"op": "c", "before": None, "after": row} for row in rows], partition=0)
     assert table.run(schema=WITH_CITY, key="n", value_format="debezium").written == 2
@@ -381,7 +381,7 @@ def test_a_column_that_was_added_later_does_not_stop_a_backfill(table: Lake, mon
 def test_an_older_record_of_another_partition_never_wins(
     table: Lake, monkeypatch: pytest.MonkeyPatch, is_one_run: bool
 ) -> None:
-    monkeypatch.setattr("strandline.export._reader.MICRO_BATCH_BYTES", 1)
+    monkeypatch.setattr("strandline._input.declared.MICRO_BATCH_BYTES", 1)
     now = time.time_ns() // 1_000_000
     # The partition, age, key and city of each record. A record without a city is a tombstone.
     records = [(0, 1, 1, "new"), (0, 1, 2, None), (0, 9, 3, "old"), (0, 1, 4, "new")]

@@ -9,6 +9,7 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._input.batch import Batch
 from strandline.pipeline._inputs import Reader
 from support.link import linked_cluster
 from support.pipelines import run, send
@@ -32,10 +33,10 @@ def reads(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     sizes = []
     read = Reader._read
 
-    def measured(self: Reader, *arguments: Any) -> pa.Table:
-        table = read(self, *arguments)
-        sizes.append(table.nbytes)
-        return table
+    def measured(self: Reader, *arguments: Any) -> Batch:
+        batch = read(self, *arguments)
+        sizes.append(batch.rows.nbytes)
+        return batch
 
     monkeypatch.setattr(Reader, "_read", measured)
     return sizes

@@ -13,8 +13,9 @@ import pyarrow as pa
 import pytest
 
 import strandline as sl
+from strandline._input.batch import DELETED
 from strandline.pipeline._keyed import KeyedRows
-from strandline.pipeline._partition_buffer import KEY, TIME, TOMBSTONE
+from strandline.pipeline._partition_buffer import KEY, TIME
 from strandline.pipeline._runner import Runner
 from strandline.pipeline._writer import MicroBatchWriter
 from support.pipelines import pipeline, send, written
@@ -132,7 +133,7 @@ def test_keyed_rows_match_a_dict_and_use_bounded_memory() -> None:
     for step in range(60):
         changes = [(b"%d" % rng.randrange(900), step * 1000 + index, rng.random() < 0.2) for index in range(400)]
         keys, values, deleted = zip(*changes, strict=True)
-        rows.put(pa.table({KEY: keys, "n": values, TOMBSTONE: deleted, TIME: values}))
+        rows.put(pa.table({KEY: keys, "n": values, DELETED: deleted, TIME: values}))
         for key, value, is_deleted in changes:
             model.pop(key, None)
             model |= {} if is_deleted else {key: value}

@@ -11,15 +11,24 @@ import pyarrow.compute as pc
 from strandline._base.arrow import integer, null, text
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from strandline._jobs.topics import Ranges
+    from strandline._strandline import NativeScan
 
-# The prefix of internal columns. It is a control character because field names can start with underscores.
-OWN = "\x1f"
-PARTITION, OFFSET, TIMESTAMP, DELETED = (OWN + name for name in ("partition", "offset", "timestamp", "deleted"))
+# The prefix of internal columns. It uses control characters, because field names can start with underscores.
+INTERNAL_PREFIX = "\x1f\x1f"
+PARTITION = INTERNAL_PREFIX + "partition"
+OFFSET = INTERNAL_PREFIX + "offset"
+TIMESTAMP = INTERNAL_PREFIX + "timestamp"
+# Whether the row deletes its key.
+DELETED = INTERNAL_PREFIX + "deleted"
 # While a reader validates rows, these columns contain the fields of `InvalidRecord`, or null for a valid row.
-REASON, PROBLEM = (OWN + name for name in ("reason", "problem"))
+REASON = INTERNAL_PREFIX + "reason"
+PROBLEM = INTERNAL_PREFIX + "problem"
+# The internal columns that locate a record, by their content in a scan.
+POSITIONS = {"partition": PARTITION, "offset": OFFSET, "timestamp": TIMESTAMP}
+NO_ROWS = pa.table({})
 
 
 class Reason(IntEnum):
@@ -71,30 +80,28 @@ class InvalidRecord(NamedTuple):
 class Batch(NamedTuple):
     """The decoded records of one micro-batch."""
 
+    # The rows and deletions in offset order, with their internal columns. An empty table may have no columns.
+    rows: pa.Table
     # The end offsets of the records that were read.
     ends: dict[int, int]
     record_count: int
-    # The valid rows, including `PARTITION`, `OFFSET`, `DELETED` and, with a key, `TIMESTAMP`. `None` if there are none.
-    rows: pa.Table | None
-    # One row per invalid record, in order, with the fields of `InvalidRecord`.
-    invalid: pa.Table
-    # The offsets among which compaction may have removed a tombstone for a row that the target contains.
+    # The offsets among which compaction may have removed a tombstone.
     possible_gaps: Ranges
+    # The records that `without_invalid` has removed, in order, with the fields of `InvalidRecord`.
+    invalid: pa.Table = NO_ROWS
+    # The fields that the records have, but that were not decoded.
+    undeclared_fields: Sequence[str] = ()
 
-    @classmethod
-    def of(cls, rows: pa.Table, ends: dict[int, int], record_count: int, possible_gaps: Ranges) -> Batch:
-        """Separate the valid rows from those that were flagged."""
-        is_invalid = rows[REASON].is_valid()
-        invalid = rows.select([PARTITION, OFFSET, REASON, PROBLEM]).filter(is_invalid)
-        invalid = invalid.rename_columns(InvalidRecord._fields)
-        return cls(ends, record_count, rows.drop_columns([REASON, PROBLEM]), invalid, possible_gaps).without(is_invalid)
+    def without_invalid(self) -> Batch:
+        """Move the rows that were flagged to `invalid`."""
+        is_invalid = self.rows[REASON].is_valid()
+        invalid = self.rows.select([PARTITION, OFFSET, REASON, PROBLEM]).filter(is_invalid)
+        rows = self.rows.drop_columns([REASON, PROBLEM])
+        return self._replace(rows=rows, invalid=invalid.rename_columns(InvalidRecord._fields)).without(is_invalid)
 
     def without(self, mask: pa.Array) -> Batch:
         """Return the batch without the rows in `mask`."""
-        rows = self.rows
-        if rows is not None and pc.any(mask).as_py():
-            rows = rows.filter(pc.invert(mask))
-        return self._replace(rows=rows if rows is not None and rows.num_rows else None)
+        return self._replace(rows=self.rows.filter(pc.invert(mask))) if pc.any(mask).as_py() else self
 
     def invalid_records(self) -> Iterator[InvalidRecord]:
         """Yield the invalid records, in order."""
@@ -109,6 +116,17 @@ def read_all(read: Callable[[Ranges], Batch], ranges: Ranges) -> Iterator[Batch]
         batch = read(ranges)
         yield batch
         ranges = {partition: (batch.ends.get(partition, first), end) for partition, (first, end) in ranges.items()}
+
+
+def with_positions(scan: NativeScan, records: NativeScan) -> NativeScan:
+    """Return a scan of `records` with the columns of `scan`, and any of the `POSITIONS` that it lacks."""
+    contents = {content for _, content in scan.columns}
+    return scan.over(records, [(name, content) for content, name in POSITIONS.items() if content not in contents])
+
+
+def position_columns(scan: NativeScan, rows: pa.Table | pa.RecordBatch) -> dict[str, pa.Array]:
+    """Return the `POSITIONS` among a scan's rows, under their internal names."""
+    return {POSITIONS[content]: rows[name] for name, content in scan.columns if content in POSITIONS}
 
 
 def decoding_errors(errors: pa.Array, reason: Reason) -> dict[str, pa.Array]:
@@ -128,13 +146,6 @@ def flag(rows: pa.Table, mask: pa.Array, reason: Reason, problem: str) -> pa.Tab
     return rows
 
 
-def flag_null_keys(rows: pa.Table, key: list[str]) -> pa.Table:
-    """Mark the rows that have a null in a key column as invalid."""
-    for name in key:
-        rows = flag(rows, rows[name].is_null(), Reason.NULL_KEY, f"it has no value for the key column {name}")
-    return rows
-
-
 def with_column(rows: pa.Table, name: str, values: pa.Array) -> pa.Table:
     """Replace a column."""
     return rows.set_column(rows.column_names.index(name), name, values)
@@ -142,4 +153,4 @@ def with_column(rows: pa.Table, name: str, values: pa.Array) -> pa.Table:
 
 def visible(rows: pa.Table) -> pa.Table:
     """Return rows without the internal columns."""
-    return rows.select([name for name in rows.column_names if not name.startswith(OWN)])
+    return rows.select([name for name in rows.column_names if not name.startswith(INTERNAL_PREFIX)])
