@@ -31,7 +31,7 @@ class Stepped:
 
     @property
     def status(self) -> sl.ViewStatus:
-        return self.steps._reporter.status
+        return self.steps._context.status
 
     def step(self) -> list[tuple[Any, Any]]:
         """Run one micro-batch, and return the keys and values that it wrote."""
@@ -60,4 +60,4 @@ def stepped(view: sl.View) -> Iterator[Stepped]:
     runner = view._new_runner(None)
     query = LiveQuery(view._client, view._spec.query, view._spec.by, runner.pause)
     with closing(query), runner.ownership.new_log() as log:
-        yield Stepped(view, MicroBatchLoop(runner.context, log, query))
+        yield Stepped(view, MicroBatchLoop(runner, log, query))

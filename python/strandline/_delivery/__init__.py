@@ -9,4 +9,5 @@ Each module depends only on the modules listed above it.
 | `runner` | resolves the source, and measures the lag of a checkpoint |
 | `text_reader` | decodes records into one string per column of a database table |
 | `sink` | the rules for writing a topic to a table in any database |
+| `replica` | the rules for replicating a view or captured table to any database |
 """

@@ -51,9 +51,10 @@ class BaseSinkRunner(DeliveryRunner[PipelineStatus]):
     def reset(self, start: object, *, clear: bool) -> None:
         """Replace the checkpoint in one transaction, which stops the run that owns it."""
 
-    @abstractmethod
     def reset_advice(self) -> str:
         """Return how a topic sink can start over without duplicating its rows."""
+        table = self.spec.table
+        return f"call reset(clear=True) to delete all rows of table {table}, whoever wrote them, and start over"
 
     def rebuild_advice(self) -> str:
         """Return `reset_advice` for a topic that has lost records."""

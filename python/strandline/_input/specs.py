@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
+
+from strandline.errors import PipelineError
 
 _KEY_FORMATS = ("auto", "text", "binary", "json", "schema", "int16", "int32", "int64", "float32", "float64")
 # These formats decode both keys and values.
@@ -84,3 +87,9 @@ class SinkSpec(DeliverySpec):
             (self.columns is not None and not {*self.key} <= {*self.columns}, "columns must include every key column"),
         ]
         self.check(f"sink {self.name!r}", problems)
+
+    def check_writable(self, writable: Collection[str]) -> None:
+        """Raise unless the table has these columns for all names in `columns` and `key`."""
+        if missing := [name for name in [*(self.columns or ()), *self.key] if name not in writable]:
+            problem = f"{missing[0]!r} is not among its writable columns: {', '.join(writable)}"
+            raise PipelineError(f"sink {self.name!r} cannot write table {self.table}: {problem}")

@@ -22,7 +22,6 @@ Each module depends only on the modules listed above it.
 | `arrivals` | wakes a job when a record arrives |
 | `publisher` | status updates and heartbeats |
 | `catch_up` | waits for a job to reach the end offsets of its inputs |
-| `reporter` | the interface through which a micro-batch loop reports to its runner |
 | `runner` | one run of a job: its attempts, its retries, and whether it still owns the state |
 | `log` | state stored in the `NAME-state` topic, committed with each micro-batch's output |
 | `run` | runs a job in a background thread |

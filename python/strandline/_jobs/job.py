@@ -22,15 +22,23 @@ class BaseJob[StatusT: JobStatus](ABC):
 
     _kind: ClassVar[str]
 
-    @property
-    @abstractmethod
-    def name(self) -> str:
-        """The job's name."""
+    def __init__(self, client: Cluster | Client | None, name: str) -> None:
+        """Store the client and the name."""
+        self._given_client = client
+        self._name = name
 
     @property
-    @abstractmethod
+    def name(self) -> str:
+        """The job's name."""
+        return self._name
+
+    @property
     def _client(self) -> Cluster | Client:
         """The client for the cluster that hosts the job's topics."""
+        if self._given_client is None:
+            job = JobId(self._kind, self.name)
+            raise job.error(f"{job.title} has no client, so only apply() works")
+        return self._given_client
 
     @abstractmethod
     def _new_runner(self, until: str | None) -> BaseRunner[StatusT]:

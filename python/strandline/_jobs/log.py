@@ -67,6 +67,11 @@ class State(TypedDict, total=False):
 
 def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
     """Return the last committed checkpoint in a state topic, for any kind of job."""
+    return next(checkpoints(topic), None)
+
+
+def checkpoints(topic: Topic | DataDirTopic) -> Iterator[Any]:
+    """Yield the committed checkpoints that compaction has left in a state topic, newest first."""
     first, end = topic.scan(columns=["offset"]).ranges[0]
     # Status heartbeats share the topic with checkpoints, so search backward in growing windows.
     window_size = 16
@@ -79,12 +84,12 @@ def last_record(topic: Topic | DataDirTopic) -> dict[str, Any] | None:
         for index in reversed(range(records.num_rows)):
             record: dict[str, Any] = json.loads(records["value"][index].as_py())
             if not (records["key"][index].as_py() or b"").startswith(STATUS_KEY):
-                return record
+                yield record
+                continue
             # A status points to the last checkpoint before `seen`, so the heartbeats in between need not be read.
             if isinstance(record, dict) and record.get("checkpoint") is not None and record["seen"] >= start:
                 end = min(end, record["checkpoint"] + 1)
                 window_size = 1
-    return None
 
 
 def _checkpoint_of(job: JobId, client: Connected) -> dict[str, Any] | None:

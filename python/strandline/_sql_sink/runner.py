@@ -5,16 +5,16 @@ from __future__ import annotations
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
+from strandline._delivery.replica import bookmark_of
 from strandline._delivery.sink import BaseSinkRunner
 from strandline._jobs.description import Description
 from strandline._jobs.identity import JobId
 from strandline._jobs.runner import LOG
 from strandline._jobs.status import PipelineStatus
-from strandline._sql.table_values import Converter
 from strandline._sql_sink.database import TransientError, connect, engine_for
 from strandline._sql_sink.state import CHECKPOINTS, Saved, State, StateStore
 from strandline._sql_sink.table import TableName
-from strandline._sql_sink.table_target import SqlReplica, bookmark_of
+from strandline._sql_sink.table_target import SqlReplica
 from strandline._sql_sink.topic_target import SqlTarget
 
 if TYPE_CHECKING:
@@ -62,14 +62,8 @@ class SqlSinkRunner(BaseSinkRunner):
     @contextmanager
     def table_target(self) -> Iterator[SqlReplica]:
         """Open the replica on a new connection."""
-        with connect(self.job, self._engine) as db, closing(Converter()) as converter:
-            yield SqlReplica(self, db, converter)
-
-    def reset_advice(self) -> str:
-        """Return how a topic sink can start over without duplicating its rows."""
-        return (
-            f"call reset(clear=True) to delete all rows of table {self.spec.table}, whoever wrote them, and start over"
-        )
+        with connect(self.job, self._engine) as db, closing(SqlReplica(self, db)) as replica:
+            yield replica
 
     def _saved_state(self) -> State:
         with connect(self.job, self._engine) as db:
@@ -82,7 +76,8 @@ class SqlSinkRunner(BaseSinkRunner):
 
     def saved_bookmark(self, version: TableVersion) -> Bookmark | None:
         """Return the bookmark in the database."""
-        return bookmark_of(self._saved_state())
+        state = self._saved_state()
+        return bookmark_of(state.checkpoint, state.digest)
 
     def reset(self, start: Any, *, clear: bool) -> None:
         """Replace the checkpoint in one transaction, which stops the run that owns it."""

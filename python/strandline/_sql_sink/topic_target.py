@@ -124,9 +124,7 @@ class SqlTarget(SinkTarget):
         with self._db.begin():
             table = self._target = Table(self._db, spec, spec.key)
 
-        if missing := [name for name in [*(spec.columns or ()), *spec.key] if name not in table.types]:
-            problem = f"{missing[0]!r} is not among its writable columns: {', '.join(table.types)}"
-            raise PipelineError(f"{self.runner.title} cannot write table {spec.table}: {problem}")
+        spec.check_writable(table.types)
         quoted = partial(quote, self._db.dialect)
         return TableColumns(self._name.quoted(self._db), list(table.types), table.generated, lambda rows: rows, quoted)
 

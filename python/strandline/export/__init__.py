@@ -221,16 +221,7 @@ class Export(BaseJob[JobStatus]):
             schema=None if schema is None else for_scan(schema),
             storage_options=options,
         )
-        self._given_client = client
-
-    @property
-    def name(self) -> str:
-        """The job's name."""
-        return self._spec.name
-
-    @property
-    def _client(self) -> Cluster | Client:
-        return self._given_client
+        super().__init__(client, name)
 
     def _new_runner(self, until: str | None) -> ExportRunner:
         from strandline.export._runner import ExportRunner

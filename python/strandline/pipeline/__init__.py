@@ -493,22 +493,10 @@ class Pipeline(BaseJob[PipelineStatus]):
             memory=convert.size("memory", memory),
         )
 
-        self._given_client = client
+        super().__init__(client, name)
         # Each run creates its own `Query`, because a DuckDB connection is not thread-safe.
         self._query: Callable[[], Query] = lambda: Query(self._spec)
         self._kinds = self._query().frame_kinds
-
-    @property
-    def name(self) -> str:
-        """The job's name."""
-        return self._spec.name
-
-    @property
-    def _client(self) -> Cluster | Client:
-        if self._given_client is None:
-            message = f"pipeline {self.name!r} has no client, so only apply() works"
-            raise PipelineError(message)
-        return self._given_client
 
     def _new_runner(self, until: str | None) -> Runner:
         from strandline.pipeline._runner import Runner
@@ -525,8 +513,7 @@ class Pipeline(BaseJob[PipelineStatus]):
         return pipeline
 
     def _reads(self) -> set[str]:
-        inputs: list[Rows | Table] = [*self._spec.rows.values(), *self._spec.tables.values()]
-        return {source.topic for source in inputs}
+        return {source.topic for source in self._spec.sources.values()}
 
     def _writes(self, topic: str) -> bool:
         return topic in self._spec.named_outputs()
@@ -727,6 +714,5 @@ class Pipeline(BaseJob[PipelineStatus]):
 
     def __repr__(self) -> str:
         """Show the name, the inputs and the output."""
-        inputs: list[Rows | Table] = [*self._spec.rows.values(), *self._spec.tables.values()]
-        topics = dict.fromkeys(source.topic for source in inputs)
+        topics = dict.fromkeys(source.topic for source in self._spec.sources.values())
         return f"<Pipeline {self.name!r}: {', '.join(topics)} to {self._spec.output or 'the topics of its results'}>"

@@ -133,7 +133,7 @@ class PartitionClocks:
             name, partition = awaited[0]
             source = f"{self._spec.rows[name].topic}-{partition}"
             message = f"is waiting {tracker.timeout:g} s (idle=) for rows from {source}, which keeps windows open"
-            self._context.reporter.log_once("silent", message)
+            self._context.log_once("silent", message)
         return bool(awaited) or has_moved
 
     def quiet_time(self) -> int | None:

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 def legacy_record_names(spec: Spec, name: str) -> list[str]:
     """Return the bare names that mean the record column in an input of a pipeline that an earlier release started."""
-    selection = (spec.rows.get(name) or spec.tables[name]).options["columns"]
+    selection = spec.sources[name].options["columns"]
     if selection is None and spec.sql is not None:
         return record_first_names(references_to(name, spec.statements))
     return [column for column in RECORD_COLUMNS if f"value.{column}" in (selection or {}).values()]
@@ -88,7 +88,7 @@ def prepare_input(
     text of the parsed fields, and `RECORD_KEY`. `lacks_fields` means that no record value has had a field yet, so
     missing columns are not an error. `is_legacy` means that an earlier release started the pipeline.
     """
-    options = (spec.rows.get(name) or spec.tables[name]).options
+    options = spec.sources[name].options
     columns = options.get("columns")
     _reject_window_end_field(spec, name, table.column_names)
 

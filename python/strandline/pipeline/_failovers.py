@@ -2,27 +2,23 @@
 
 from __future__ import annotations
 
-import json
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
+from strandline._jobs.log import checkpoints
 from strandline._jobs.origins import lineage_of_topic
-from strandline._jobs.registry import STATUS_KEY
 from strandline._jobs.topics import exists
-from strandline.scan._ends import UncheckedEnds
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from strandline._base.clients import Connected
     from strandline._jobs.origins import Lineage
-    from strandline._jobs.reporter import Reporter
+    from strandline.pipeline._context import PipelineContext
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._writer import PipelineState
 
 _WRONG_PREVIOUS_ROWS = ". The next results of each key may also use the wrong previous rows, unless you call reset()"
-# The number of offsets per read in the search for an earlier checkpoint.
-_SEARCH_OFFSETS = 256
 
 
 def consistent_checkpoint(client: Connected, spec: Spec, state: PipelineState) -> PipelineState:
@@ -45,26 +41,13 @@ def consistent_checkpoint(client: Connected, spec: Spec, state: PipelineState) -
     if not any(lineages[saved["topic"]].has_failed_over(saved["id"]) for saved in inputs):
         return state
 
-    for checkpoint in _checkpoints_since_reset(client, spec):
+    for checkpoint in checkpoints(client.topic(spec.state_topic)):
+        # A reset has discarded all earlier checkpoints.
+        if "windows" not in checkpoint:
+            break
         if _has_its_inputs(checkpoint, lineages) and _has_its_changes(client, checkpoint):
-            return checkpoint
+            return cast("PipelineState", checkpoint)
     raise spec.needs_reset("none of its checkpoints matches its inputs and its sl.state rows after a failover")
-
-
-def _checkpoints_since_reset(client: Connected, spec: Spec) -> Iterator[PipelineState]:
-    """Yield the checkpoints that compaction has left, newest first."""
-    topic = client.topic(spec.state_topic)
-    first, end = topic.scan(columns=["offset"]).ranges[0]
-    for stop in range(end, first, -_SEARCH_OFFSETS):
-        start = max(first, stop - _SEARCH_OFFSETS)
-        records = topic._job_scan(start, UncheckedEnds({0: stop}), partitions=[0], columns=["key", "value"])
-        for record in reversed(records.to_pyarrow().to_pylist()):
-            if (record["key"] or b"").startswith(STATUS_KEY):
-                continue
-            checkpoint: PipelineState = json.loads(record["value"])
-            if "windows" not in checkpoint:
-                return
-            yield checkpoint
 
 
 def _has_its_inputs(checkpoint: PipelineState, lineages: dict[str, Lineage]) -> bool:
@@ -93,12 +76,14 @@ def _has_its_changes(client: Connected, checkpoint: PipelineState) -> bool:
     return True
 
 
-def rewind(client: Connected, reporter: Reporter[Any], spec: Spec, state: PipelineState) -> None:
+def rewind(context: PipelineContext, state: PipelineState) -> None:
     """Rewind the saved partitions of each input that has failed over since the checkpoint, and log a warning."""
     # A new or reset checkpoint has no positions. Otherwise, "lanes" holds each input's saved partitions.
     if "windows" not in state:
         return
 
+    client = context.client
+    spec = context.spec
     for name, saved_partitions in state["windows"]["lanes"].items():
         saved = state["inputs"][name]
         if not exists(client, saved["topic"]):
@@ -109,7 +94,7 @@ def rewind(client: Connected, reporter: Reporter[Any], spec: Spec, state: Pipeli
             continue
 
         has_unchecked_rows = bool(spec.previous_inputs) and not spec.states
-        reporter.warn_of_failover(saved["topic"], _WRONG_PREVIOUS_ROWS if has_unchecked_rows else "")
+        context.warn_of_failover(saved["topic"], _WRONG_PREVIOUS_ROWS if has_unchecked_rows else "")
         for partition, saved_partition in saved_partitions.items():
             _rewind_partition(saved_partition, partial(lineage.rewound, saved["id"], int(partition)))
 

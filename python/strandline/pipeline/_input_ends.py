@@ -89,10 +89,9 @@ class InputEnds:
         if self._context.until is None:
             return ends
 
-        run_state = self._context.run_state
-        if run_state.stop_offsets is None:
-            run_state.stop_offsets = dict(ends)
-        return {key: run_state.stop_offsets.get(key, 0) for key in ends}
+        if self._context.stop_offsets is None:
+            self._context.stop_offsets = dict(ends)
+        return {key: self._context.stop_offsets.get(key, 0) for key in ends}
 
     def readable_offsets(
         self, targets: dict[PartitionId, int], ends: dict[PartitionId, int], *, is_due: bool

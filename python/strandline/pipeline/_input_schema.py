@@ -90,7 +90,7 @@ class InputSchema:
         self.name = name
         self._cursor = cursor
         self.topic = cursor.topic
-        self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
+        self.input = spec.sources[name]
 
         # The input's scan options, in which each detected format replaces "auto".
         self.options = dict(self.input.options)

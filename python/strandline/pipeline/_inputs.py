@@ -62,7 +62,7 @@ class Reader(JobInput):
         self.spec = spec
         self.name = name
         self.client = client
-        self.input: Rows | Table = spec.rows.get(name) or spec.tables[name]
+        self.input = spec.sources[name]
 
         self.partitions = self.input.options.get("partitions")
         self.wants_headers = not {"headers", "record:headers"}.isdisjoint(

@@ -55,20 +55,17 @@ class MicroBatchLoop:
     def __init__(self, context: PipelineContext, writer: MicroBatchWriter, saved: PipelineState | None) -> None:
         """Validate the checkpoint and the topics, and commit an initial checkpoint."""
         self.context = context
-        self.reporter = context.reporter
         self.writer = writer
         self.until = context.until
         spec = self.spec = context.spec
         may_have_lost_state = saved is None and not isinstance(spec.start, Committed)
         self.outputs = OutputTopics(context, writer, saved, recheck_interval=PERIODIC_INTERVAL)
         saved = failovers.consistent_checkpoint(context.client, spec, saved or {})
-        failovers.rewind(context.client, context.reporter, spec, saved)
+        failovers.rewind(context, saved)
         state = resumable_state(spec, context.client, {**saved})
 
         inputs = state.get("inputs", {})
-        self.readers = {
-            name: Reader(spec, name, context.client, inputs.get(name)) for name in [*spec.rows, *spec.tables]
-        }
+        self.readers = {name: Reader(spec, name, context.client, inputs.get(name)) for name in spec.sources}
         self.watermark_readers = watermark_readers(spec, self.readers)
 
         self.windows = create_windows(spec, context.query.wants_windows, state.get("windows"))
@@ -125,9 +122,7 @@ class MicroBatchLoop:
     def _open_partitions(self) -> None:
         """Position the partitions of a pipeline that has no checkpoint to resume from."""
         client = self.context.client
-        self._origin = (
-            self._origin or self.context.run_state.origin or resolve_start(self.spec, client, self.spec.start)
-        )
+        self._origin = self._origin or self.context.origin or resolve_start(self.spec, client, self.spec.start)
         self.windows.start, ranges_by_input = first_ranges(self.spec, client, self.readers, self._origin)
         for name, ranges in ranges_by_input.items():
             for partition, (offset, _) in ranges.items():
@@ -143,7 +138,7 @@ class MicroBatchLoop:
         digests = {saved_digest, self.spec.query_digest}
         if len(digests) > 1 and None not in digests:
             message = "has a changed query, which applies only to new rows: reset(clear=True) recomputes the output"
-            self.reporter.log_once("changed query", message)
+            self.context.log_once("changed query", message)
 
     def run(self, arrivals: Arrivals) -> None:
         """Run micro-batches until the run is stopped, or has reached its end."""
@@ -205,9 +200,9 @@ class MicroBatchLoop:
             self._do_periodic_work(started_at, is_dormant=is_dormant)
 
         lag = sum(max(0, end - max(buffers[key].next_offset, buffers[key].checked_offset)) for key, end in ends.items())
-        context.reporter.report(lag=lag, waits_for=self.progress.wait_reason(ends))
+        context.report(lag=lag, waits_for=self.progress.wait_reason(ends))
         if not was_recovering:
-            context.reporter.note_success()
+            context.note_success()
         if ranges or has_moved:
             self.pace.note_micro_batch(started_at, context.now())
 
@@ -318,7 +313,7 @@ class MicroBatchLoop:
         if may_commit:
             self._commit_ready_calls(self.progress.failure_note(ranges))
         if was_recovering:
-            self.reporter.report(waiting=windows.waiting)
+            self.context.report(waiting=windows.waiting)
         if ranges:
             self._check_memory()
         return has_advanced
@@ -385,7 +380,7 @@ class MicroBatchLoop:
                 windows.move([key], closing_clocks[key[0]])
             self._has_unsaved_progress |= self._partition_progress() != earlier_progress
             self._commit_ready_calls(self.progress.failure_note({}))
-            self.reporter.report(waits_for=None)
+            self.context.report(waits_for=None)
         elif any(mark.quiet != self.clocks.quiet_time() for mark in self.outputs.marks.values()):
             self._commit([])
 
@@ -421,7 +416,7 @@ class MicroBatchLoop:
             inputs[name]["epochs"] = self.readers[name].cursor.epochs_to_save(self._positions(name))
 
         return {
-            "run": self.context.run_id,
+            "run": self.context.id,
             "settings": self.spec.settings(),
             "times": self.spec.times(),
             "query": self.spec.query_digest,

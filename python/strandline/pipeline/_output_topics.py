@@ -88,7 +88,7 @@ class OutputTopics:
             self._writer.recreated.remove(topic)
             advice = "if no other producer writes to the outputs, call reset(clear=True) to rebuild them"
             effect = f"The recreated topic receives only new results: {advice}"
-            LOG.warning("%s found that its output topic %s was deleted. %s", context.reporter.title, topic, effect)
+            LOG.warning("%s found that its output topic %s was deleted. %s", context.title, topic, effect)
         return self._marks_by_topic[topic]
 
     def _lost_results(self, topic: str) -> PipelineError:
@@ -113,7 +113,7 @@ class OutputTopics:
     def _open_new(self, topic: str, saved: WatermarkRecord | None) -> None:
         context = self._context
         mark = self._marks_by_topic[topic] = topics.open_output(self._writer, topic, saved)
-        context.run_state.output_topics = list(self._marks_by_topic)
+        context.output_topics = list(self._marks_by_topic)
 
         if self.empty_outputs is not None and topic not in self.empty_outputs:
             # The watermark record has the topic's end offsets, which saves a request for a new topic.

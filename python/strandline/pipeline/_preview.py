@@ -71,7 +71,7 @@ def inputs_from_topics(spec: Spec, client: Connected, start: Any, end: Any) -> I
         # Keep the schemas but not the topic IDs, so that a recreated topic can still be previewed.
         saved = {name: {**saved_input, "id": None} for name, saved_input in saved_inputs.items()}
 
-    readers = {name: Reader(spec, name, client, saved.get(name)) for name in [*spec.rows, *spec.tables]}
+    readers = {name: Reader(spec, name, client, saved.get(name)) for name in spec.sources}
     origin, ranges = first_ranges(spec, client, readers, resolve_start(spec, client, start), end)
     first_topic = readers[next(iter(spec.rows))].topic
     # This is `end` as a timestamp, or `None` if it is not a time.
@@ -122,7 +122,7 @@ def inputs_from_frames(spec: Spec, frames: Mapping[str, Any]) -> Inputs:
 
 def _prepare_frame(spec: Spec, name: str, table: pa.Table) -> pa.Table:
     """Give a DataFrame's rows the columns that `Reader` would produce for the equivalent records."""
-    options = (spec.rows.get(name) or spec.tables[name]).options
+    options = spec.sources[name].options
     row_count = table.num_rows
     time_or_key_column = source_of(options, spec.rows[name].time if name in spec.rows else spec.tables[name].key)
     referenced_columns = {time_or_key_column, *(options.get("columns") or {}).values()}

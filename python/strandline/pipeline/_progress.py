@@ -48,7 +48,6 @@ class ProgressReport:
         """Start without a stall."""
         self._context = context
         self._spec = context.spec
-        self._reporter = context.reporter
         self._windows = windows
         self._clocks = clocks
         self._watermark_readers = watermark_readers
@@ -73,7 +72,7 @@ class ProgressReport:
         if reason != self._stall.reason or closed_until != self._stall.closed:
             self._stall = _Stall(reason, closed_until, since=now)
         elif wait and wait.is_obstacle and self._context.until is None and now >= self._stall.since + STALL_SECONDS:
-            self._reporter.log_once(wait.reason, f"waits for {wait.reason}")
+            self._context.log_once(wait.reason, f"waits for {wait.reason}")
         return wait.reason if wait and (wait.is_obstacle or self._context.until is None) else None
 
     def upstream_clause(self) -> str:
@@ -93,13 +92,13 @@ class ProgressReport:
 
     def report_commit(self, results: list[TopicResult], rejected: list[pa.Table]) -> None:
         """Update the status after a commit, and log its rejected rows."""
-        reporter = self._reporter
+        context = self._context
         windows = self._windows
         if results:
-            reporter.newest = newest_rows(results[-1].rows)
+            context.newest = newest_rows(results[-1].rows)
 
-        status = reporter.status
-        reporter.report(
+        status = context.status
+        context.report(
             read=status.read + windows.rows_read,
             used=status.used + windows.rows_used,
             written=status.written + sum(result.rows.num_rows for result in results),
@@ -122,4 +121,4 @@ class ProgressReport:
             message += f": rejected records are written to {self._spec.rejected_topic}"
             if kind.startswith(LATE) and name in self._watermark_readers:
                 message += self._watermark_readers[name].upstream.cause_of_late_rows()
-            self._reporter.log_once(f"{name} {kind}", message)
+            self._context.log_once(f"{name} {kind}", message)

@@ -11,11 +11,10 @@ from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.description import Description
 from strandline._jobs.log import Ownership
 from strandline._jobs.origins import lineage_of_topic
-from strandline._jobs.runner import BaseRunner
 from strandline._jobs.status import PipelineStatus
 from strandline._jobs.topics import exists, unread_records
 from strandline._sql.missing_inputs import first_missing
-from strandline.pipeline._context import PipelineContext, RunState
+from strandline.pipeline._context import PipelineContext
 from strandline.pipeline._micro_batch import MicroBatchLoop
 from strandline.pipeline._query_calls import QueryFailed
 from strandline.pipeline._starts import latest
@@ -39,7 +38,7 @@ def _text_of(query: object) -> str:
     return f"Python function {getattr(query, '__qualname__', type(query).__name__)}"
 
 
-class Runner(BaseRunner[PipelineStatus]):
+class Runner(PipelineContext):
     """Runs a pipeline."""
 
     kind = "pipeline"
@@ -62,26 +61,15 @@ class Runner(BaseRunner[PipelineStatus]):
         if callable(spec.query):
             self.watchdog.descriptions["its query"] = "its Python function"
         self.spec = spec
-        self._run_state = RunState(output_topics=spec.named_outputs())
+        self.query = query
+        self.checks_batching = checks_batching
+        self.now = now
+        self.output_topics = spec.named_outputs()
         self._awaits_inputs = until is None
 
         advice = f"call reset(start=strandline.committed({spec.name!r})) to resume after the rows already read"
         self.ownership = Ownership(
             self, FORMAT, f", so the next run would start over: {advice} (open windows are lost)"
-        )
-        self._context = PipelineContext(
-            spec=spec,
-            query=query,
-            until=until,
-            checks_batching=checks_batching,
-            run_id=self.id,
-            run_state=self._run_state,
-            client=client,
-            group=self.group,
-            ownership=self.ownership,
-            reporter=self,
-            now=now,
-            pause=self.pause,
         )
 
     def describe(self) -> Description:
@@ -98,7 +86,7 @@ class Runner(BaseRunner[PipelineStatus]):
 
         return Description(
             inputs=sorted({*whole_topics, *partitions}),
-            outputs=self._run_state.output_topics,
+            outputs=self.output_topics,
             query=_text_of(spec.query),
             partitions={topic: numbers for topic, numbers in partitions.items() if topic not in whole_topics},
             rejected=spec.rejected_topic if spec.may_reject or self.status.rejected else None,
@@ -112,7 +100,7 @@ class Runner(BaseRunner[PipelineStatus]):
 
     def begin(self, writer: MicroBatchWriter) -> MicroBatchLoop:
         """Load the checkpoint using a new writer, and create the micro-batch loop, which commits immediately."""
-        loop = MicroBatchLoop(self._context, writer, self.ownership.load(writer))
+        loop = MicroBatchLoop(self, writer, self.ownership.load(writer))
         self.note_id_saved()
         return loop
 
@@ -127,7 +115,7 @@ class Runner(BaseRunner[PipelineStatus]):
         missing = [topic for topic in needed if not exists(self.client, topic)]
 
         if missing and isinstance(spec.start, str) and spec.start == "latest":
-            self._run_state.origin = latest(spec, self.client, missing)
+            self.origin = latest(spec, self.client, missing)
         self.await_topics(missing)
 
     def saved_status(self) -> PipelineStatus:

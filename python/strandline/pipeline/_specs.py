@@ -301,6 +301,11 @@ class Spec:
         """The job's kind and name."""
         return JobId("pipeline", self.name)
 
+    @cached_property
+    def sources(self) -> dict[str, Rows | Table]:
+        """The inputs that read a topic."""
+        return {**self.rows, **self.tables}
+
     @property
     def window(self) -> int | None:
         """The interval between consecutive window starts."""
@@ -321,8 +326,7 @@ class Spec:
         if self.sql is None or self.sql.columns is None:
             return True
         # `columns=` can give the field any name.
-        sources: list[Rows | Table] = [*self.rows.values(), *self.tables.values()]
-        is_renamed = any(source.options["columns"] for source in sources)
+        is_renamed = any(source.options["columns"] for source in self.sources.values())
         return is_renamed or not self.sql.columns.isdisjoint({field_name.lower(), f"value.{field_name.lower()}"})
 
     @property
@@ -465,7 +469,7 @@ class Spec:
 
     def date_fields(self, name: str) -> set[str]:
         """Return the lowercase fields of an input whose ISO 8601 strings are parsed because the SQL names them."""
-        source = self.rows.get(name) or self.tables[name]
+        source = self.sources[name]
         if self.sql is None or source.options["parse_dates"] is not None:
             return set()
 

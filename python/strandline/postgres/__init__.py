@@ -44,10 +44,6 @@ def _check_libraries(what: str) -> None:
         raise ImportError(f'{what} needs psycopg and pyarrow: pip install "psycopg[binary]" pyarrow') from error
 
 
-def _as_list(names: str | Sequence[str]) -> list[str]:
-    return [names] if isinstance(names, str) else list(names)
-
-
 class Capture(BaseJob[PipelineStatus]):
     """A change data capture (CDC) job that streams PostgreSQL tables to topics as Debezium events, exactly once.
 
@@ -79,19 +75,12 @@ class Capture(BaseJob[PipelineStatus]):
     ) -> None:
         """Validate the arguments without sending a request."""
         _check_libraries("a capture")
-        selections = tables if isinstance(tables, Mapping) else dict.fromkeys(_as_list(tables))
-        columns = {table: None if names is None else _as_list(names) for table, names in selections.items()}
+        selections = tables if isinstance(tables, Mapping) else dict.fromkeys(convert.names("tables", tables))
+        columns = {
+            table: None if names is None else convert.names("tables", names) for table, names in selections.items()
+        }
         self._spec = CaptureSpec(name, url, columns, publication)
-        self._given_client = client
-
-    @property
-    def name(self) -> str:
-        """The job's name."""
-        return self._spec.name
-
-    @property
-    def _client(self) -> Cluster | Client:
-        return self._given_client
+        super().__init__(client, name)
 
     def _new_runner(self, until: str | None) -> CaptureRunner:
         from strandline.postgres._capture import CaptureRunner
@@ -199,7 +188,7 @@ class Sink(BaseJob[PipelineStatus]):
             _check_libraries("a sink")
 
         if columns is not None and not isinstance(columns, Mapping):
-            columns = {column: column for column in _as_list(columns)}
+            columns = {column: column for column in convert.names("columns", columns)}
 
         key_format, _ = plain.resolve(key_format, key_schema, is_key=True)
         value_format, declared = plain.resolve(value_format, schema)
@@ -214,7 +203,7 @@ class Sink(BaseJob[PipelineStatus]):
             url=str(url),
             schema=None if declared is None or self._sqlalchemy_url is None else for_scan(declared),
             table=table,
-            key=[] if key is None else _as_list(key),
+            key=[] if key is None else convert.names("key", key),
             columns=None if columns is None else dict(columns),
             key_format=canonical(key_format),
             value_format=canonical(value_format),
@@ -223,16 +212,7 @@ class Sink(BaseJob[PipelineStatus]):
             has_explicit_start=start is not None,
             batch_rows=int(batch_rows),
         )
-        self._given_client = client
-
-    @property
-    def name(self) -> str:
-        """The job's name."""
-        return self._spec.name
-
-    @property
-    def _client(self) -> Cluster | Client:
-        return self._given_client
+        super().__init__(client, name)
 
     def _new_runner(self, until: str | None) -> BaseSinkRunner:
         if self._sqlalchemy_url is not None:

@@ -18,10 +18,10 @@ from strandline._jobs.log import Ownership, longest_transaction
 from strandline._jobs.topics import exists
 from strandline._sql.capture_state import FORMAT, CaptureState, topic_of
 from strandline._sql.tables import quoted
-from strandline.errors import JobError, PipelineError
+from strandline.errors import PipelineError
 from strandline.postgres import _catalog as catalog, _source as source
 from strandline.postgres._capture_context import CaptureContext, CaptureProgress
-from strandline.postgres._database import DatabaseRunner, end_other_backends, one
+from strandline.postgres._database import end_other_backends, one
 from strandline.postgres._micro_batch import CaptureWriter
 from strandline.postgres._session import Session
 
@@ -42,7 +42,7 @@ WHERE application_name = current_setting('application_name') AND datname = curre
     AND wait_event_type = 'Lock' AND query_start < now() - interval '1s'"""
 
 
-class CaptureRunner(DatabaseRunner):
+class CaptureRunner(CaptureContext):
     """Runs a capture."""
 
     kind = "capture"
@@ -56,14 +56,14 @@ class CaptureRunner(DatabaseRunner):
         self._status_lock = threading.RLock()
 
         self.report(wal_bytes=0)
-        self._progress = CaptureProgress()
+        self.progress = CaptureProgress()
         self._has_slot = False
         self._measured_at = -math.inf
 
     def describe(self) -> Description:
         """Return the tables and their topics."""
         tables = [self.table_label(table) for table in self.spec.tables]
-        topics = [topic_of(self.name, title) for title in self._progress.table_titles]
+        topics = [topic_of(self.name, title) for title in self.progress.table_titles]
         return self.description(tables, topics, slot=self.name, publication=self.spec.publication_name)
 
     def writes(self, name: str) -> bool:
@@ -86,7 +86,7 @@ class CaptureRunner(DatabaseRunner):
         """Return the measurements. The slot of a failed capture keeps growing, so it is measured on demand."""
         if self.final_state is not None:
             with suppress(psycopg.Error, PipelineError), self.connect() as db:
-                self._measure_slot(db)
+                self.measure_slot(db)
         return self.own_gauges()
 
     def await_inputs(self, pause: Callable[[float], object]) -> None:
@@ -101,12 +101,12 @@ class CaptureRunner(DatabaseRunner):
                     pause(RETRY)
 
         # Registering the LSN makes the capture checkpoint as soon as it gets there, even without changes.
-        self._progress.awaited_lsns.append(goal_lsn)
+        self.progress.awaited_lsns.append(goal_lsn)
         try:
-            while self._progress.complete_lsn < goal_lsn:
+            while self.progress.complete_lsn < goal_lsn:
                 pause(POLL)
         finally:
-            self._progress.awaited_lsns.remove(goal_lsn)
+            self.progress.awaited_lsns.remove(goal_lsn)
 
     def run_attempts(self) -> None:
         """Run the capture, with a second thread that keeps measuring the slot even if a micro-batch is stuck."""
@@ -125,10 +125,6 @@ class CaptureRunner(DatabaseRunner):
             with suppress(psycopg.Error, PipelineError):
                 self.watch(done)
 
-    def _lost_changes_error(self, problem: str) -> JobError:
-        """Return the error for changes that the capture can no longer retrieve."""
-        return self.needs_reset(problem, "reread its tables and delete the keys that no longer exist")
-
     def _last_state(self) -> CaptureState:
         return FORMAT.last(self.job, self.client) or {}
 
@@ -146,15 +142,15 @@ class CaptureRunner(DatabaseRunner):
 
         source.check_can_create(db, self.spec)
 
-    def _measure_slot(self, db: Connection) -> source.Slot | None:
+    def measure_slot(self, db: Connection) -> source.Slot | None:
         """Report the lag and the amount of WAL that the slot retains, and return the slot."""
         slot = source.slot(db, self.name)
         self._has_slot = slot is not None and not slot.is_lost
         if slot is not None:
             with self._status_lock:
-                position = self._progress.checkpoint_lsn or slot.confirmed_lsn or slot.current_lsn
+                position = self.progress.checkpoint_lsn or slot.confirmed_lsn or slot.current_lsn
                 self.report(
-                    lag=max(0, (self._progress.stop_lsn or slot.current_lsn) - position),
+                    lag=max(0, (self.progress.stop_lsn or slot.current_lsn) - position),
                     wal_bytes=slot.retained_wal_bytes,
                 )
                 self._measured_at = monotonic()
@@ -167,7 +163,7 @@ class CaptureRunner(DatabaseRunner):
         try:
             with self.connect() as db:
                 while not done.is_set():
-                    self._measure_slot(db)
+                    self.measure_slot(db)
                     if (pid := one(db, _BLOCKER)) is not None:
                         self.log_once(f"backend {pid}", f"is waiting for the open transaction of backend {pid}")
                         descriptions["PostgreSQL"] = f"PostgreSQL backend {pid} to end its open transaction"
@@ -186,9 +182,9 @@ class CaptureRunner(DatabaseRunner):
 
     def saved_status(self) -> PipelineStatus:
         """Return a status with the lag of the checkpointed LSN and the amount of WAL that the slot retains."""
-        self._progress.checkpoint_lsn = self._last_state().get("lsn")
+        self.progress.checkpoint_lsn = self._last_state().get("lsn")
         with self.explained(), self.connect() as db:
-            self._measure_slot(db)
+            self.measure_slot(db)
         return self.status
 
     def prepare(self) -> None:
@@ -198,7 +194,7 @@ class CaptureRunner(DatabaseRunner):
             state = self._last_state()
             # A checkpoint names its run. The state is empty before the first run and after a reset.
             if "run" in state:
-                self._measure_slot(db)
+                self.measure_slot(db)
 
             tables = catalog.describe_all(db, self.spec)
             for table in tables:
@@ -229,25 +225,6 @@ class CaptureRunner(DatabaseRunner):
             advice = "the directory in SQLITE_TMPDIR or TMPDIR needs free space for two copies of a table"
             raise PipelineError(f"{self.title} cannot use its temporary file ({error}): {advice}") from error
 
-    def _new_context(self) -> CaptureContext:
-        return CaptureContext(
-            spec=self.spec,
-            job=self.job,
-            until=self.until,
-            run_id=self.id,
-            has_default_timeouts=self.has_default_timeouts,
-            progress=self._progress,
-            client=self.client,
-            ownership=self.ownership,
-            reporter=self,
-            watchdog=self.watchdog,
-            pause=self.pause,
-            connect=self.connect,
-            measure_slot=self._measure_slot,
-            publish_description=self.publisher.note_change,
-            lost_changes_error=self._lost_changes_error,
-        )
-
     def _attempt(self, db: Connection) -> None:
         """Load the checkpoint and run one capture session, until it finishes or fails."""
         limit_ms = longest_transaction(self.client)
@@ -262,11 +239,11 @@ class CaptureRunner(DatabaseRunner):
             # By default, the capture uses its own publication, which is named after it.
             saved_publication = state.get("publication") or self.name
             if state.get("lsn") and saved_publication != self.spec.publication_name:
-                raise self._lost_changes_error(
+                raise self.lost_changes_error(
                     f"its publication changed from {saved_publication} to {self.spec.publication_name}"
                 )
 
-            writer = CaptureWriter(self._new_context(), log, state)
+            writer = CaptureWriter(self, log, state)
             try:
                 with closing(Session(writer, db)) as session:
                     session.run()

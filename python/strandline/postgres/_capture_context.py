@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from contextlib import AbstractContextManager
+from strandline.postgres._database import DatabaseRunner
 
-    from strandline._base.clients import Connected
-    from strandline._jobs.identity import JobId
+if TYPE_CHECKING:
     from strandline._jobs.log import Ownership
-    from strandline._jobs.reporter import Reporter
-    from strandline._jobs.status import PipelineStatus
-    from strandline._jobs.watchdog import Watchdog
     from strandline._sql.capture_state import CaptureState
     from strandline.errors import JobError
     from strandline.postgres._database import Connection
@@ -37,26 +32,17 @@ class CaptureProgress:
     awaited_lsns: list[int] = field(default_factory=list)
 
 
-@dataclass(frozen=True, kw_only=True)
-class CaptureContext:
-    """Everything that the micro-batch loop needs from its run."""
+class CaptureContext(DatabaseRunner):
+    """A run as its micro-batch loop sees it."""
 
     spec: CaptureSpec
-    job: JobId
-    until: str | None
-    run_id: str
-    has_default_timeouts: bool
     progress: CaptureProgress
-
-    client: Connected
     ownership: Ownership[CaptureState]
-    reporter: Reporter[PipelineStatus]
-    watchdog: Watchdog
-    # Sleeps, or raises if the run is stopped.
-    pause: Callable[[float], object]
-    connect: Callable[..., AbstractContextManager[Connection]]
-    # Reports the lag and the retained WAL, and returns the slot.
-    measure_slot: Callable[[Connection], Slot | None]
-    publish_description: Callable[[], object]
-    # Returns the error for changes that the capture can no longer retrieve.
-    lost_changes_error: Callable[[str], JobError]
+
+    @abstractmethod
+    def measure_slot(self, db: Connection) -> Slot | None:
+        """Report the lag and the retained WAL, and return the slot."""
+
+    def lost_changes_error(self, problem: str) -> JobError:
+        """Return the error for changes that the capture can no longer retrieve."""
+        return self.needs_reset(problem, "reread its tables and delete the keys that no longer exist")

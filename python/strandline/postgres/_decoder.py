@@ -252,7 +252,7 @@ class Decoder:
         title = read.table.title
         if not row_format.has_whole_rows:
             problem = f"found changes to table {title} without REPLICA IDENTITY FULL"
-            self._writer.context.reporter.log_once(problem, f"{problem}, so it writes only the resulting rows")
+            self._writer.context.log_once(problem, f"{problem}, so it writes only the resulting rows")
 
         topic_spelling = self._writer.tables[title]["spelling"]
         has_new_spelling = topic_spelling is not None and topic_spelling != row_format.key_spelling

@@ -53,8 +53,8 @@ class CaptureWriter:
         ends = self.log.written_ends(table.topic)
         self.tables[table.title]["ends"] |= {str(partition): end for partition, end in ends.items()}
         self._record_count += records.num_rows
-        context.reporter.count(read=records.num_rows)
-        context.reporter.newest = newest_rows(records)
+        context.count(read=records.num_rows)
+        context.newest = newest_rows(records)
 
     def _rejected_event(self, table: Table, key: str, cause: BaseException | None) -> PipelineError:
         if isinstance(cause, errors.MessageTooLargeError):
@@ -64,26 +64,26 @@ class CaptureWriter:
             problem = f"was refused: {cause}"
 
         event = f"the event for key {key:.200} of table {table.title}"
-        return PipelineError(f"{self.context.reporter.title} stopped because {event} {problem}")
+        return PipelineError(f"{self.context.title} stopped because {event} {problem}")
 
     def commit(self) -> None:
         """Write the checkpoint and commit the micro-batch."""
         context = self.context
         # The stream must resume from the table that is furthest behind.
         self.lsn = min((table["lsn"] for table in self.tables.values()), default=self.lsn)
-        state = CaptureState(run=context.run_id, lsn=self.lsn, tables=self.tables, publication=context.spec.publication)
+        state = CaptureState(run=context.id, lsn=self.lsn, tables=self.tables, publication=context.spec.publication)
         if self.state_topic_id is not None:
             state["topic_id"] = self.state_topic_id
         self.log.commit(state)
 
         context.progress.checkpoint_lsn = self.lsn
-        context.reporter.count(written=self._record_count)
+        context.count(written=self._record_count)
         context.progress.table_titles = list(self.tables)
         # The topics are complete up to the LSN only if no table's snapshot is still being read.
         if self.tables and not any(table["reading"] for table in self.tables.values()):
             context.progress.complete_lsn = self.lsn
         if self._record_count:
-            context.reporter.note_success()
+            context.note_success()
 
         self.saved_at = monotonic()
         self.began_at = None
@@ -94,7 +94,7 @@ class CaptureWriter:
         self.log.abort()
         state = self.context.ownership.load(self.log)
         self.tables = saved_tables(state or {})
-        self.context.reporter.count(read=-self._record_count)
+        self.context.count(read=-self._record_count)
         self.began_at = None
         self._record_count = 0
 

@@ -180,7 +180,7 @@ class Read:
         self._retry_at = monotonic() + RETRY
         if monotonic() >= since + SLOW:
             self.waits_for = f"{reason}, to read table {self.table.title}"
-            self._context.reporter.log_once(self.waits_for, f"waits for {self.waits_for}")
+            self._context.log_once(self.waits_for, f"waits for {self.waits_for}")
         return False
 
     def _wait_for_lock(self, since: float) -> bool:

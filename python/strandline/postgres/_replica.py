@@ -99,7 +99,7 @@ class Replica:
         """Prepare the SQL fragments for the sink called `name`."""
         self._db = db
         self._sink_name = name
-        self._target = target
+        self.target = target
         self._quoted_table = quoted(target.schema, target.name)
         self._keys_table = quoted(target.schema, "strandline_keys")
         self._stage_columns = {column.name: f"c{index}" for index, column in enumerate(target.written)}
@@ -111,14 +111,14 @@ class Replica:
         self._key_id_sql = (
             f"CASE WHEN octet_length({key_text}) < 2000 THEN {key_text} ELSE sha256(textsend({key_text}))::text END"
         )
-        self._staged_rows = 0
+        self.staged_rows = 0
 
     def stage(self, texts: pa.Table) -> None:
         """Copy rows into the temporary table, where the server parses their text."""
         names = [name for name in texts.column_names if name in self._stage_columns]
         stage_columns = ", ".join(self._stage_columns[name] for name in names)
         copy_rows(self._db, f"{STAGE} ({stage_columns})", texts.select(names))
-        self._staged_rows += texts.num_rows
+        self.staged_rows += texts.num_rows
 
     def _analyze(self, table: str, rows: int) -> None:
         if rows >= _ANALYZED_ROWS:
@@ -146,24 +146,24 @@ class Replica:
         except psycopg.DataError:
             return False
 
-        self._analyze(STAGE, self._staged_rows)
+        self._analyze(STAGE, self.staged_rows)
         self.delete_written(layout, f"k.id IN (SELECT {self._key_id_sql} FROM {STAGE} s)")
         self._db.execute(f"DELETE FROM {STAGE}")
-        self._staged_rows = 0
+        self.staged_rows = 0
         return True
 
     def delete_unstaged(self, layout: Layout) -> None:
         """Delete previously written rows that are not in the staged snapshot, or all of them if the key has changed."""
         key = [column and column.name for column in self._key_columns(layout)]
-        if key == self._target.key:
+        if key == self.target.key:
             self.delete_written(layout, f"NOT EXISTS (SELECT FROM {STAGE} s WHERE {self._key_id_sql} = k.id)")
         else:
             self.delete_written(layout)
 
     def _key_columns(self, layout: Layout) -> list[Column | None]:
         """Return the columns that the tracked keys refer to, following renames. A dropped column is `None`."""
-        by_name = {column.name: column for column in self._target.columns}
-        by_number = {column.number: column for column in self._target.columns}
+        by_name = {column.name: column for column in self.target.columns}
+        by_number = {column.number: column for column in self.target.columns}
         names = layout["key"] or sorted(layout["columns"])
         return [by_name.get(name) or by_number.get(layout["columns"][name][0]) for name in names]
 
@@ -179,7 +179,7 @@ class Replica:
         count = db.execute(
             f"WITH gone AS ({delete_keys}) INSERT INTO {_REMOVED} TABLE gone", [self._sink_name]
         ).rowcount
-        if not count or is_empty(db, self._target):
+        if not count or is_empty(db, self.target):
             return
 
         self._analyze(_REMOVED, count)
@@ -201,7 +201,7 @@ class Replica:
 
     def _missing_key_error(self, layout: Layout) -> PipelineError:
         key = ", ".join(layout["key"] or layout["columns"])
-        problem = f"its previous key ({key}) was dropped from table {self._target.name} or changed its type there"
+        problem = f"its previous key ({key}) was dropped from table {self.target.name} or changed its type there"
         advice = (
             f"delete those rows yourself, and then run DELETE FROM {self._keys_table} WHERE name = '{self._sink_name}'"
         )
@@ -211,12 +211,12 @@ class Replica:
 
     def upsert_staged(self, retired_columns: Sequence[str]) -> None:
         """Insert the staged rows, or update those that differ. The `retired_columns` become null."""
-        if not self._staged_rows:
+        if not self.staged_rows:
             return
 
         db = self._db
-        target = self._target
-        self._analyze(STAGE, self._staged_rows)
+        target = self.target
+        self._analyze(STAGE, self.staged_rows)
 
         assignments = [f"{quoted(name)} = NULL" for name in retired_columns]
         differences = [f"t.{quoted(name)} IS NOT NULL" for name in retired_columns]
@@ -250,4 +250,4 @@ class Replica:
 
     def other_rows(self) -> int:
         """Return how many rows of the table are not part of the snapshot that was just written."""
-        return int(one(self._db, f"SELECT count(*) FROM {self._quoted_table}")) - self._staged_rows
+        return int(one(self._db, f"SELECT count(*) FROM {self._quoted_table}")) - self.staged_rows

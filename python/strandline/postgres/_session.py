@@ -72,7 +72,7 @@ class Session:
         # Take over the checkpoint before touching the slot, so that a run that has been replaced fails first.
         self.writer.commit()
         self.writer.log.settle(context.job.state_topic)
-        context.reporter.note_id_saved()
+        context.note_id_saved()
 
         end_other_backends(self.db)
         source.free_slot(self.db, self.name)
@@ -83,8 +83,8 @@ class Session:
         self._check_slot()
         self._reconcile()
 
-        context.publish_description()
-        context.reporter.note_begun()
+        context.publisher.note_change()
+        context.note_begun()
         if context.until is not None and context.progress.stop_lsn is None:
             context.progress.stop_lsn = source.flushed_end(self.db)
 
@@ -165,7 +165,7 @@ class Session:
         if failed_over_topic is None or slot is None or slot.confirmed_lsn is None:
             return
 
-        self.context.reporter.warn_of_failover(failed_over_topic)
+        self.context.warn_of_failover(failed_over_topic)
         writer.lsn = slot.confirmed_lsn
         for saved in writer.tables.values():
             saved["lsn"] = slot.confirmed_lsn
@@ -287,8 +287,8 @@ class Session:
                 self._end_read(title)
 
         waits_for = next((read.waits_for for read in self.reads.values() if read.waits_for), None)
-        self.context.reporter.report(waits_for=waits_for)
-        self._set_obstacle("read", self.context.reporter.status.waits_for)
+        self.context.report(waits_for=waits_for)
+        self._set_obstacle("read", self.context.status.waits_for)
 
     def _stream_changes(self) -> None:
         """Stream from the lowest LSN until the goal is reached or the stream must be restarted."""
@@ -312,7 +312,7 @@ class Session:
             while not self._has_ended():
                 self._run_micro_batch(decoder, stream)
                 if not self.reads:
-                    context.reporter.note_success()
+                    context.note_success()
                 # Check the catalog periodically. A changed set of tables or a new read requires a restart.
                 if monotonic() >= self._reconciled_at + CHORES and self._reconcile():
                     return

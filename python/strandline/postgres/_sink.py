@@ -5,12 +5,13 @@ from __future__ import annotations
 from contextlib import closing, contextmanager
 from typing import TYPE_CHECKING, Any
 
+from strandline._delivery.replica import bookmark_of
 from strandline._delivery.sink import BaseSinkRunner
 from strandline.postgres import _replica as replicas, _sink_state as states, _target as targets
 from strandline.postgres._database import DatabaseRunner, end_other_backends, table_name
 from strandline.postgres._preflight import check_permissions
 from strandline.postgres._sink_state import Claim, Saved
-from strandline.postgres._sink_table import PostgresReplica, bookmark_of
+from strandline.postgres._sink_table import PostgresReplica
 from strandline.postgres._sink_topic import PostgresTarget, describe_target, may_have_rows
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class SinkRunner(DatabaseRunner, BaseSinkRunner):
             has_foreign_rows = target is not None and states.has_earlier_rows(db, target)
         if has_foreign_rows:
             return f"delete only the sink's rows from table {table}, which also has other rows, and call reset()"
-        return f"call reset(clear=True) to delete all rows of table {table}, whoever wrote them, and start over"
+        return super().reset_advice()
 
     def saved_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint in the database."""
@@ -78,7 +79,8 @@ class SinkRunner(DatabaseRunner, BaseSinkRunner):
         with self.explained(), self.connect() as db:
             schema = states.schema_for(db, self.spec.table)
             saved = states.load(db, schema, self.name)
-            return None if saved is None else bookmark_of(saved.checkpoint, replicas.load_layout(db, schema, self.name))
+            layout = None if saved is None else replicas.load_layout(db, schema, self.name)
+        return None if saved is None or layout is None else bookmark_of(saved.checkpoint, layout["digest"])
 
     def reset(self, start: Any, *, clear: bool) -> None:
         """Replace the checkpoint in one transaction, which stops the run that owns it."""

@@ -2,26 +2,29 @@
 
 from __future__ import annotations
 
-import time
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import psycopg
 
-from strandline._delivery.target import Checkpoint, TableTarget
-from strandline._jobs.display import newest_rows
-from strandline._jobs.origins import failovers_in
+from strandline._delivery.replica import SinkReplica, bookmark_of, checkpoint_at
+from strandline._delivery.target import Checkpoint
+from strandline._input.batch import with_column
+from strandline._sql.capture_state import BYTEA
 from strandline._sql.table_version import Bookmark
 from strandline._sql.tables import quoted
-from strandline.errors import PipelineError
 from strandline.postgres import _replica as replicas, _replica_ddl as ddl, _sink_state as states, _target as targets
 from strandline.postgres._database import one, reason
 from strandline.postgres._preflight import cautions, check_permissions
 from strandline.postgres._replica import Layout, Replica
-from strandline.postgres._replica_values import Values
+from strandline.postgres._replica_types import captured_types, postgres_type
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    import pyarrow as pa
+
     from strandline._delivery.sink import BaseSinkRunner
     from strandline._sql.table_version import Changes, TableVersion
     from strandline.postgres._database import Connection
@@ -29,53 +32,32 @@ if TYPE_CHECKING:
     from strandline.postgres._target import Column, Target
 
 
-def bookmark_of(checkpoint: Checkpoint | None, layout: Layout | None) -> Bookmark | None:
-    """Return the bookmark of a replica, unless it is new or was reset."""
-    if checkpoint is None or layout is None or layout["digest"] is None:
-        return None
-    return Bookmark(checkpoint.offsets, layout["digest"])
-
-
-class _Counts(NamedTuple):
-    records_read: int
-    rows_written: int
-
-
-class PostgresReplica(TableTarget):
+class PostgresReplica(SinkReplica):
     """A PostgreSQL table that replicates a view or captured table, on one connection."""
 
     def __init__(self, runner: BaseSinkRunner, claim: Claim, db: Connection) -> None:
         """Create the target without sending a request."""
-        self._runner = runner
-        self._spec = runner.spec
+        super().__init__(runner)
         self._claim = claim
         self._db = db
-        self._values = Values()
         # The table for which the checkpoint was claimed and the temporary table was created.
         self._target: Target | None = None
         self._checkpoint: Checkpoint
         self._layout: Layout
-
-    def close(self) -> None:
-        """Release the value converter's resources."""
-        self._values.close()
 
     def keep_alive(self) -> None:
         """Raise if another run has taken over."""
         if self._target is not None:
             self._claim.check(self._db, self._target)
 
-    def _error(self, problem: str, statement: str | None) -> PipelineError:
-        advice = "change the table or the source row" if statement is None else f"run {statement}"
-        action = f"{self._runner.title} cannot write {self._spec.topic} to table {self._spec.table}"
-        return PipelineError(f"{action}, because {problem}: {advice}")
-
     def _prepare_target(self, version: TableVersion, types: dict[str, str]) -> Target:
         """Return the table, after checking its columns and claiming the checkpoint."""
         db = self._db
         target = targets.describe_all(db, self._spec)
         if target is None:
-            raise self._error("the table does not exist", ddl.create_table(db, self._spec.table, version, types))
+            raise self._error(
+                "the table does not exist", f"run {ddl.create_table(db, self._spec.table, version, types)}"
+            )
 
         # The server computes generated columns. The only row of a view without a key is identified by all its values.
         written = [column for column in target.written if column.name in types]
@@ -105,8 +87,7 @@ class PostgresReplica(TableTarget):
         layout = replicas.load_layout(db, target.schema, self._runner.name)
 
         if saved is not None:
-            if version.cursor.lineage.continues(saved_id := saved.checkpoint.topic_id):
-                self._runner.check_site(version.cursor, f"table {self._spec.table}", failovers_in(saved_id))
+            self._continues(version, saved.checkpoint)
             if saved.table_oid != target.oid and replicas.is_empty(db, target):
                 # The table was recreated and is empty, so start over as if there were no checkpoint.
                 saved = None
@@ -128,7 +109,7 @@ class PostgresReplica(TableTarget):
         if saved is not None and layout["digest"] is not None:
             previous = f"previously replicated the table in topic {saved.checkpoint.topic}"
             self._runner.log_once("new source", f"{previous}, and is replacing those rows with {version.name}")
-        return Checkpoint(version.table.topic, version.cursor.id_to_save, dict.fromkeys(version.ends, 0), time.time())
+        return checkpoint_at(version)
 
     def _retired_columns(self, target: Target, types: dict[str, str]) -> list[str]:
         """Return the columns that the sink has written, but that the source has dropped since."""
@@ -146,13 +127,14 @@ class PostgresReplica(TableTarget):
             problem = f"the table lacks columns ({', '.join(missing)})"
             if len(missing) == len(retired) == 1:
                 problem += f". If this is a rename, use {ddl.rename_column(target, retired[0], *missing)}. Otherwise"
-            raise self._error(problem, ddl.add_columns(self._db, target, missing, retired, self._layout["key"]))
+            statement = ddl.add_columns(self._db, target, missing, retired, self._layout["key"])
+            raise self._error(problem, f"run {statement}")
 
         for column in target.columns:
             if column.is_generated and column.name in target.key:
                 table = quoted(target.schema, target.name)
                 statement = f"ALTER TABLE {table} ALTER COLUMN {quoted(column.name)} DROP EXPRESSION"
-                raise self._error(f"the key column {column.name} is generated", statement)
+                raise self._error(f"the key column {column.name} is generated", f"run {statement}")
 
         for column in target.written:
             self._check_type(target, column, types[column.name])
@@ -175,13 +157,23 @@ class PostgresReplica(TableTarget):
             problem += ", which rounds or alters values"
             # A lossy type may be intentional if the table was created that way, but a migration must not introduce one.
             if previous_source_type is not None and not ddl.is_lossy(column, previous_source_type):
-                raise self._error(problem, statement)
+                raise self._error(problem, f"run {statement}")
         self._runner.log_once(statement, f"found that {problem}. To match the source, run {statement}")
+
+    def _source_types(self, version: TableVersion) -> dict[str, str]:
+        """Return the PostgreSQL type that stores each target column exactly."""
+        table = version.table
+        sources = version.columns.values()
+        if table.captured is None:
+            types = [postgres_type(self._converter.sql_type(table, source)) for source in sources]
+        else:
+            types = captured_types(self._db, map(table.captured.postgres_type, sources))
+        return dict(zip(version.columns, types, strict=True))
 
     def resume(self, version: TableVersion) -> Bookmark | None:
         """Check the table against the source's columns, and return its bookmark."""
         db = self._db
-        types = self._types = self._values.types(db, version)
+        types = self._types = self._source_types(version)
         target = self._prepare_target(version, types)
 
         layout = self._next_layout = Layout(
@@ -192,17 +184,16 @@ class PostgresReplica(TableTarget):
             digest=self._layout["digest"],
         )
         # Any layout change, such as a TRUNCATE or a new column, requires a full snapshot instead of the changes.
-        return bookmark_of(self._checkpoint, layout) if layout == self._layout else None
+        return bookmark_of(self._checkpoint, layout["digest"]) if layout == self._layout else None
 
     def write(self, version: TableVersion, changes: Changes | None) -> None:
         """Bring the table up to a version of the source, and save the checkpoint in the same transaction."""
         db = self._db
-        types = self._types
         target = self._target
         assert target is not None
         layout = self._next_layout
         layout["digest"] = version.bookmark().digest
-        checkpoint = Checkpoint(version.table.topic, version.cursor.id_to_save, version.ends, time.time())
+        checkpoint = checkpoint_at(version, version.ends)
 
         try:
             with db.transaction():
@@ -210,47 +201,46 @@ class PostgresReplica(TableTarget):
                 self._claim.save(db, target, checkpoint)
                 replicas.save_layout(db, target.schema, self._runner.name, layout)
                 db.execute("SET CONSTRAINTS ALL DEFERRED")
-                read, written = self._write(version, target, changes, self._retired_columns(target, types))
-                self._runner.count_on_commit(checkpoint, read=read, written=written)
+                self._replica = Replica(db, self._runner.name, target)
+                self.apply(version, changes, checkpoint)
         except (psycopg.DataError, psycopg.IntegrityError) as error:
             problem = f"PostgreSQL rejected a row ({reason(error)})"
-            raise self._error(problem, ddl.remedy(db, target, types, error)) from error
+            if (statement := ddl.remedy(db, target, self._types, error)) is None:
+                raise self._error(problem) from error
+            raise self._error(problem, f"run {statement}") from error
         except ValueError as error:
-            raise self._error(str(error), None) from error
+            raise self._error(str(error)) from error
 
         self._checkpoint = checkpoint
         self._layout = layout
         self._runner.note_committed(checkpoint)
 
-    def _write(self, version: TableVersion, target: Target, changes: Changes | None, retired: list[str]) -> _Counts:
-        """Apply the changes, or a snapshot if they are `None`."""
-        replica = Replica(self._db, self._runner.name, target)
-        written = 0
+    def _written_columns(self) -> dict[str, bool]:
+        return {column.name: column.is_array for column in self._replica.target.written}
 
-        if changes is not None and changes.deleted_keys is not None:
-            keys = self._values.keys(version, target, changes.deleted_keys)
-            if keys is not None and replica.delete_keys(keys, self._layout):
-                written = keys.num_rows
-            else:
-                # The deleted keys do not match the current key types, so fall back to a snapshot.
-                changes = None
+    def _texts(self, version: TableVersion, rows: pa.Table) -> pa.Table:
+        texts = super()._texts(version, rows)
+        captured = version.table.captured
+        for name in texts.column_names:
+            if captured is not None and captured.postgres_type(version.columns[name])[0] == BYTEA:
+                texts = with_column(texts, name, targets.as_bytea(texts[name]))
+        return texts
 
-        records = version.snapshot() if changes is None else changes.upserts
-        for texts in self._values.rows(version, target, records):
-            self._runner.pause(0)
+    def _delete_keys(self, version: TableVersion, keys: pa.Table) -> bool:
+        return self._replica.delete_keys(keys, self._layout)
+
+    def _write_rows(self, version: TableVersion, batches: Iterator[pa.Table], *, is_snapshot: bool) -> int:
+        replica = self._replica
+        target = replica.target
+        for texts in batches:
             replica.stage(texts)
-            written += texts.num_rows
-            self._runner.newest = newest_rows(texts)
+        if is_snapshot:
+            replica.delete_unstaged(self._layout)
+        replica.upsert_staged(self._retired_columns(target, self._types))
 
-        if changes is not None:
-            replica.upsert_staged(retired)
-            return _Counts(changes.record_count, written)
-
-        replica.delete_unstaged(self._layout)
-        replica.upsert_staged(retired)
         # There is no digest before the first snapshot, so this warns only about rows that preceded the sink.
-        if self._layout["digest"] is None and (count := replica.other_rows()) > 0:
+        if is_snapshot and self._layout["digest"] is None and (count := replica.other_rows()) > 0:
             kept = f"keeps the rows of table {self._spec.table} that {version.name} lacks ({count:,} found)"
             advice = f"If they are stale, stop the sink and run TRUNCATE {quoted(target.schema, target.name)}"
             self._runner.log_once("other rows", f"{kept}, because it has not written them. {advice}")
-        return _Counts(records_read=written, rows_written=written)
+        return replica.staged_rows

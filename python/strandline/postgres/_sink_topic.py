@@ -9,7 +9,7 @@ import psycopg
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import integer, text
+from strandline._base.arrow import integer
 from strandline._delivery.sink import SinkTarget
 from strandline._delivery.text_reader import TableColumns
 from strandline._input.batch import Reason, flag, with_column
@@ -113,9 +113,7 @@ class PostgresTarget(SinkTarget):
                 continue
             cells = rows[column.name]
             if column.type == BYTEA:
-                # A capture writes a domain over `bytea` in PostgreSQL's text format, which already has the prefix.
-                prefixed = pc.binary_join_element_wise(text("\\x"), cells, text(""))
-                rows = with_column(rows, column.name, pc.if_else(pc.starts_with(cells, "\\x"), cells, prefixed))
+                rows = with_column(rows, column.name, targets.as_bytea(cells))
             elif column.type in (TIMESTAMP, TIMESTAMPTZ):
                 # The server would parse the Unix timestamp 1700000101 as January 1 of the year 170000.
                 is_count = pc.and_(pc.ascii_is_decimal(cells), pc.greater(pc.binary_length(cells), integer(8)))

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.csv
 
-from strandline._base.arrow import integer
+from strandline._base.arrow import integer, text
 from strandline._input.batch import DELETED
 from strandline._sql.capture_state import TIMESTAMP
 from strandline._sql.tables import quoted
@@ -106,13 +106,12 @@ def describe(db: Connection, spec: SinkSpec) -> Target | None:
         return None
 
     writable = [column.name for column in target.written]
-    problem = f"sink {spec.name!r} cannot write table {spec.table}"
-    if missing := [name for name in [*(spec.columns or ()), *spec.key] if name not in writable]:
-        raise PipelineError(f"{problem}: {missing[0]!r} is not among its writable columns: {', '.join(writable)}")
+    spec.check_writable(writable)
 
     written = [column for column in target.written if column.name in (spec.columns or writable)]
     target = replace(target, written=written, key=spec.key)
     if spec.key and (statement := missing_index(db, target)) is not None:
+        problem = f"sink {spec.name!r} cannot write table {spec.table}"
         raise PipelineError(
             f"{problem}, because key= must match a unique index that is not deferrable: run {statement}"
         )
@@ -150,15 +149,21 @@ def truncate_stage(db: Connection, target: Target) -> None:
         db.execute(f"TRUNCATE {STAGE}")
 
 
+def as_bytea(texts: pa.ChunkedArray) -> pa.ChunkedArray:
+    """Add the prefix of `bytea` to hex strings. A capture writes it only for a domain over `bytea`."""
+    prefixed = pc.binary_join_element_wise(text("\\x").cast(texts.type), texts, text("").cast(texts.type))
+    return pc.if_else(pc.starts_with(texts, "\\x"), texts, prefixed)
+
+
 def copy_rows(db: Connection, destination: str, rows: pa.Table) -> None:
     """Copy string columns into `destination`, which is a table name with an optional column list."""
     # Every string is quoted, so only a null becomes an empty field.
     options = pyarrow.csv.WriteOptions(include_header=False)
     with db.cursor().copy(f"COPY {destination} FROM STDIN (FORMAT csv)") as copy:
         for batch in rows.to_batches(_COPIED_ROWS):
-            text = pa.BufferOutputStream()
-            pyarrow.csv.write_csv(batch, text, options)
-            copy.write(memoryview(text.getvalue()))
+            csv = pa.BufferOutputStream()
+            pyarrow.csv.write_csv(batch, csv, options)
+            copy.write(memoryview(csv.getvalue()))
 
 
 def try_to_write(db: Connection, target: Target, rows: pa.Table, *, is_last: bool) -> psycopg.Error | None:

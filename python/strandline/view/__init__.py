@@ -50,7 +50,7 @@ class ViewRun(Run[ViewStatus]):
 
     def _repr_html_(self) -> str:
         page = super()._repr_html_()
-        checkpoint = self._runner.run_state.checkpoint
+        checkpoint = self._runner.checkpoint
         if checkpoint is None:
             return page
         return page + self._runner.display.html(checkpoint, is_final=not self.running)
@@ -237,16 +237,7 @@ class View(BaseJob[ViewStatus]):
             every=None if every is None else convert.duration("every", every),
             value_format=value_format,
         )
-        self._given_client = client
-
-    @property
-    def name(self) -> str:
-        """The view's name."""
-        return self._spec.name
-
-    @property
-    def _client(self) -> Cluster | Client:
-        return self._given_client
+        super().__init__(client, name)
 
     def _new_runner(self, until: str | None) -> ViewRunner:
         from strandline.view._runner import ViewRunner

@@ -104,7 +104,7 @@ class Chart:
 
     def _result_version(self) -> object:
         """Return a value that changes with the result, or `None` if there is no result yet."""
-        checkpoint = self._run._runner.run_state.checkpoint
+        checkpoint = self._run._runner.checkpoint
         return None if checkpoint is None else (checkpoint["id"], dict(checkpoint["ends"]))
 
     def _content(self) -> tuple[object, bool]:

@@ -43,11 +43,10 @@ class MicroBatchLoop:
     def __init__(self, context: ViewContext, log: StateLog[ViewState], query: LiveQuery) -> None:
         """Save the run's ID, which stops any other run, and load the stored result."""
         self._context = context
-        self._reporter = context.reporter
         self._spec = context.spec
         self._log = log
         self._query = query
-        self._refresher = Refresher(query, context.run_state.fallback_reason)
+        self._refresher = Refresher(query, context.fallback_reason)
         self._every = self._spec.every
         if self._every is None and self._depends_on_clock():
             self._every = _CLOCK_REFRESH_INTERVAL
@@ -62,7 +61,7 @@ class MicroBatchLoop:
         if not self._state and topics.exists(log.client, self._spec.name):
             # The first checkpoint claims the topic, which allows `delete(outputs=True)` to remove it.
             log.check_compacted(self._spec.name)
-        self._state["run"] = context.run_id
+        self._state["run"] = context.id
         self._type_changes = TypeChanges(self._state.get("input_types", {}))
         self._is_legacy = "offsets" in self._state and not self._state.get("fields_first")
         for table in query.inputs.values():
@@ -70,7 +69,7 @@ class MicroBatchLoop:
 
         log.commit(self._state)
         log.settle_all()
-        self._reporter.note_id_saved()
+        self._context.note_id_saved()
         self._load_topic()
 
     def _depends_on_clock(self) -> bool:
@@ -81,7 +80,7 @@ class MicroBatchLoop:
     def _load_topic(self) -> None:
         self._output = ResultTopic(self._spec, self._log)
         if self._output.lineage.has_failed_over(self._state.get("id")):
-            self._reporter.warn_of_failover(self._spec.name)
+            self._context.warn_of_failover(self._spec.name)
         self._needs_full_refresh = True
 
     def run(self, arrivals: Arrivals) -> None:
@@ -92,19 +91,19 @@ class MicroBatchLoop:
                 # Run a refresh, if one is due.
                 self.take()
                 self._output.check_readable()
-                self._reporter.note_success()
+                self._context.note_success()
             except LacksRecords as missing:
                 self._lacks_records = True
                 self._show_wait(str(missing))
             except NotReady as error:
                 if context.until is not None:
-                    raise errors.JobError(f"{self._reporter.title} cannot run: {error}") from error
+                    raise errors.JobError(f"{self._context.title} cannot run: {error}") from error
                 self._show_wait(f"an input: {error}")
 
-            if not context.has_begun() or context.until is not None:
+            if not context.begun.is_set() or context.until is not None:
                 # Make the result visible to readers before the caller, who waits for the start or the end, continues.
                 self.settle()
-            self._reporter.note_begun()
+            self._context.note_begun()
             if context.until is not None:
                 return
 
@@ -135,7 +134,7 @@ class MicroBatchLoop:
     def _check_topic(self) -> None:
         if self._output.was_deleted():
             # Another application may have recreated the topic for its own records.
-            self._context.check_name()
+            self._context.prepare()
             self._load_topic()
 
     def take(self) -> None:
@@ -201,8 +200,8 @@ class MicroBatchLoop:
 
     def _fall_back_to_full_refresh(self, reason: str, detail: object) -> None:
         """Use full refreshes for the rest of the run, because an optimization must never stop a view."""
-        LOG.warning("%s switches to full refreshes, because %s: %s", self._reporter.title, reason, detail)
-        self._context.run_state.fallback_reason = reason
+        LOG.warning("%s switches to full refreshes, because %s: %s", self._context.title, reason, detail)
+        self._context.fallback_reason = reason
         self._refresher.disable(reason)
 
     def _write_full_result(self, result: Result) -> None:
@@ -291,17 +290,17 @@ class MicroBatchLoop:
 
     def _commit(self, result: Result, changes: Changes, counter: str) -> None:
         """Commit the open transaction with a new checkpoint, and increment the status counter named `counter`."""
-        reporter = self._reporter
+        context = self._context
         refresher = self._refresher
 
-        if (reporter.status.mode, reporter.status.mode_reason) != (refresher.mode, refresher.reason):
-            reporter.report(mode=refresher.mode, mode_reason=refresher.reason)
-            self._context.publish_status()
+        if (context.status.mode, context.status.mode_reason) != (refresher.mode, refresher.reason):
+            context.report(mode=refresher.mode, mode_reason=refresher.reason)
+            self._context.publisher.note_change()
 
         offsets = self._query.read_ends()
         self._state = {
             **self._output.location(),
-            "run": self._context.run_id,
+            "run": self._context.id,
             "columns": result.columns,
             "key": [results.column_of(result.rows.column_names, name, "key") for name in self._spec.key],
             "order": list(refresher.ordering.keys),
@@ -314,8 +313,8 @@ class MicroBatchLoop:
         }
         local_offsets = {key: offset for key, offset in offsets.items() if key[0] in self._query.known_topics}
         self._log.commit(self._state, local_offsets)
-        self._context.run_state.checkpoint = self._state
+        self._context.checkpoint = self._state
 
-        reporter.report(lag=0, waits_for=None)
+        context.report(lag=0, waits_for=None)
         written = changes.upserts.num_rows + len(changes.deleted_keys)
-        reporter.count(read=self._query.take_read_count(), written=written, **{counter: 1})
+        context.count(read=self._query.take_read_count(), written=written, **{counter: 1})

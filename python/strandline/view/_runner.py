@@ -14,12 +14,11 @@ from strandline._jobs import topics
 from strandline._jobs.arrivals import Arrivals
 from strandline._jobs.description import Description
 from strandline._jobs.log import Ownership, StateLog, longest_transaction
-from strandline._jobs.runner import BaseRunner
 from strandline._sql import names, view_tables as stored
 from strandline._sql.missing_inputs import first_missing
 from strandline._sql.tables import NotReady
 from strandline.scan import Scan
-from strandline.view._context import RunState, ViewContext
+from strandline.view._context import ViewContext
 from strandline.view._display import ResultDisplay
 from strandline.view._live_query import LiveQuery
 from strandline.view._micro_batch import MicroBatchLoop
@@ -38,7 +37,7 @@ if TYPE_CHECKING:
     from strandline.view._specs import ViewSpec
 
 
-class ViewRunner(BaseRunner[ViewStatus]):
+class ViewRunner(ViewContext):
     """Runs a view."""
 
     kind = "view"
@@ -48,28 +47,11 @@ class ViewRunner(BaseRunner[ViewStatus]):
         super().__init__(spec.name, client, until, ViewStatus(), spec.query.start)
         self.spec = spec
         self.ownership = Ownership(self, stored.FORMAT, ": the next run recreates it")
-        self.run_state = RunState()
         self.display = ResultDisplay(client, spec.name)
         self._query: LiveQuery | None = None
         # The input topics (`None` until first needed), and the partitions of any topic that a scan restricts.
         self._inputs: list[str] | None = None
         self._partitions: dict[str, list[int]] = {}
-
-        self.context = ViewContext(
-            spec=spec,
-            until=until,
-            run_id=self.id,
-            run_state=self.run_state,
-            client=client,
-            ownership=self.ownership,
-            check_name=self.prepare,
-            reporter=self,
-            has_begun=self.begun.is_set,
-            show_wait=self.show_wait,
-            publish_status=self.publisher.note_change,
-            pause=self.pause,
-            pause_while_idle=self.pause_while_idle,
-        )
 
     def describe(self) -> Description:
         """Return the inputs, the output, the query and the refresh mode."""
@@ -186,7 +168,7 @@ class ViewRunner(BaseRunner[ViewStatus]):
             with self.ownership.new_log(inputs, transaction_timeout_ms=timeout_ms) as log:
                 arrivals = Arrivals(self.client, self.pause, self.stopping.future, on_idle=self.note_progress)
                 with closing(arrivals):
-                    MicroBatchLoop(self.context, log, query).run(arrivals)
+                    MicroBatchLoop(self, log, query).run(arrivals)
 
     def _resolved_query(self) -> LiveQuery:
         """Return the query, once all its tables exist."""
