@@ -28,14 +28,13 @@ import pyarrow
 from numpy.typing import NDArray
 from typing_extensions import disjoint_base
 
+from strandline._base.job_arguments import Sessions, TimePart
 from strandline.errors import KafkaError
 from strandline.export import Export
-from strandline.export._specs import TimePart
 from strandline.group import Group
 from strandline.mapping import AsyncTopicMapping, TopicMapping
 from strandline.mirror import Mirror
 from strandline.pipeline import Pipeline
-from strandline.pipeline._specs import Sessions
 from strandline.postgres import Capture, Sink
 from strandline.queue import AsyncQueue, Queue
 from strandline.results import Differences, Hits, Jobs, Metrics, Requests

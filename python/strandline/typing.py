@@ -16,10 +16,9 @@ from typing import Any, ClassVar, Literal, Protocol, SupportsIndex, TypeAlias, T
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
+from strandline._base.committed import Committed
+from strandline._base.job_arguments import Rows, Sessions, State, Table, TimePart
 from strandline._strandline import DataDirTopic, Topic
-from strandline.export._specs import TimePart
-from strandline.pipeline._specs import Rows, Sessions, State, Table
-from strandline.scan import Committed
 from strandline.types import CommittedOffset, TopicPartition
 
 Duration: TypeAlias = float | str | timedelta

@@ -11,6 +11,7 @@ These functions build values from buffers instead. They are needed only in code 
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_left
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -69,3 +70,8 @@ def as_table(rows: Any) -> pa.Table:
     if hasattr(rows, "__arrow_c_stream__"):
         return pa.RecordBatchReader.from_stream(rows).read_all()
     return pa.table(rows)
+
+
+def count_before(column: Any, value: int) -> int:
+    """Return the number of elements less than `value` in a sorted column."""
+    return bisect_left(column, value, key=lambda cell: int(cell.as_py()))

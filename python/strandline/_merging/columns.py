@@ -8,8 +8,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import integer, real
-from strandline._base.times import NANOS, is_text, is_time, looks_like_seconds, millis_of, parse_times
+from strandline._base.event_time import check_not_seconds, check_time_type
+from strandline._base.times import NANOS, is_text, millis_of, parse_times
 from strandline._merging.order import TimedRows
+from strandline.scan._selection import runs
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -42,11 +44,8 @@ def by_partition(
         advice = 'use time="record:timestamp", or start the stream after that record'
         raise ValueError(f"{record} has no valid event time in {time!r}: {advice}")
 
-    first = 0
-    runs = pc.run_end_encode(batch[partition_column])
-    for partition, end in zip(runs.values.to_pylist(), runs.run_ends.to_pylist(), strict=True):
+    for partition, first, end in runs(pa.chunked_array([batch[partition_column]])):
         yield partition, TimedRows(batch[first:end], batch[offset_column][first:end], times[first:end])
-        first = end
 
 
 def _time_column(topic: str, names: list[str], time: str) -> str:
@@ -62,13 +61,11 @@ def _event_times(topic: str, batch: pa.RecordBatch, time: str, unit: str | None)
     """Return the times in nanoseconds, with null where a row has none."""
     cells = batch[_time_column(topic, batch.schema.names, time)]
     description = f"column {time!r} of topic {topic!r}"
-    if not is_time(cells.type) and not is_text(cells.type):
-        raise ValueError(f"{description} is {cells.type}: an event time must be a timestamp, text or a number")
+    check_time_type(description, cells.type, ValueError)
 
     times = parse_times(pa.chunked_array([cells]), unit) if is_text(cells.type) else cells
-    if unit is None and not pa.types.is_temporal(cells.type) and looks_like_seconds(cells, millis_of(times)):
-        problem = f"{description} contains 10-digit timestamps, which would be read as milliseconds and fall in 1970"
-        raise ValueError(f'{problem}: pass unit="s" to read them as seconds, or unit="ms" if that is intended')
+    if unit is None and not pa.types.is_temporal(cells.type):
+        check_not_seconds(description, cells, millis_of(times), ValueError)
 
     try:
         return _nanos(times, NANOS[unit or "ms"])

@@ -8,7 +8,6 @@ behind its own partition's clock.
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import defaultdict
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -17,7 +16,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import integer, integers
+from strandline._base.arrow import count_before, integer, integers
+from strandline._base.event_time import advance_clock, is_behind
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -157,7 +157,7 @@ class Release:
         for partition_id, timed in self._pieces:
             start = end
             end += len(timed.offsets)
-            if count := _count_below(remaining, end):
+            if count := count_before(remaining, end):
                 yield partition_id, timed.offsets[remaining[0].as_py() - start].as_py()
                 remaining = remaining[count:]
 
@@ -165,10 +165,6 @@ class Release:
 def _as_ints(values: pa.Array) -> memoryview:
     """Return a view of an int64 array without nulls, which is faster to iterate over than `to_pylist`."""
     return memoryview(values.buffers()[1].slice(8 * values.offset, 8 * len(values))).cast("q")
-
-
-def _count_below(values: pa.Array, limit: int) -> int:
-    return bisect_left(values, limit, key=lambda value: int(value.as_py()))
 
 
 class EventTimeOrder:
@@ -199,15 +195,12 @@ class EventTimeOrder:
         if not len(timed.offsets):
             return timed.offsets
 
-        clocks = pc.cumulative_max(timed.times, start=integer(partition.clock))
+        clocks, partition.clock = advance_clock(partition.clock, timed.times)
         is_late = pc.less(timed.times, integer(self._watermark))
         if self._lateness is not None:
-            # The difference cannot be negative, so it is exact as an unsigned number even if it wraps around.
-            delays = pc.subtract(clocks, timed.times).view(pa.uint64())
-            is_late = pc.or_(is_late, pc.greater(delays, integer(self._lateness).cast(pa.uint64())))
+            is_late = pc.or_(is_late, is_behind(timed.times, clocks, self._lateness))
 
         partition.hold(timed.filter(pc.invert(is_late)))
-        partition.clock = clocks[-1].as_py()
         partition.next_offset = timed.offsets[-1].as_py() + 1
         return timed.offsets.filter(is_late)
 

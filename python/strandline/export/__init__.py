@@ -9,11 +9,12 @@ from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 from strandline._base.arguments import convert
+from strandline._base.job_arguments import TimePart
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.status import JobStatus
 from strandline._schemas import for_scan, plain
-from strandline.export._specs import ExportSpec, TimePart
+from strandline.export._specs import ExportSpec
 from strandline.scan._formats import canonical
 from strandline.targets import Target
 

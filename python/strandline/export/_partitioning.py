@@ -8,8 +8,8 @@ from urllib.parse import quote
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.job_arguments import TimePart
 from strandline._input.batch import INTERNAL_PREFIX, TIMESTAMP
-from strandline.export._specs import TimePart
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

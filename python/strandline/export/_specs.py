@@ -3,31 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, TypedDict
+from typing import TYPE_CHECKING, TypedDict
 
 from strandline._input.specs import DeliverySpec
 from strandline._jobs.identity import JobId
 from strandline._jobs.log import State, StateFormat
 
 if TYPE_CHECKING:
+    from strandline._base.job_arguments import TimePart
     from strandline._jobs.cursor import SavedEpochs
     from strandline.targets import Target
 
 # After N failovers of the source topic, an export's micro-batch numbers start at N times this value.
 MICRO_BATCHES_PER_FAILOVER = 10**10
-
-
-@dataclass(frozen=True)
-class TimePart:
-    """The UTC day or hour of a column, for `partition_by`. Created by `day` and `hour`."""
-
-    column: str
-    unit: Literal["day", "hour"]
-
-    @property
-    def name(self) -> str:
-        """The name of the derived column, such as `at_day`."""
-        return f"{self.column}_{self.unit}"
 
 
 @dataclass(frozen=True, kw_only=True)

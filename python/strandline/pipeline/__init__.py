@@ -27,23 +27,13 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from strandline import errors
 from strandline._base.arguments import convert
+from strandline._base.job_arguments import Rows, Sessions, State, Table
 from strandline._base.optional import needs
 from strandline._jobs.job import BaseJob
 from strandline._jobs.run import Run
 from strandline._jobs.status import PipelineStatus
 from strandline._strandline import DataDirTopic, Topic
-from strandline.pipeline._specs import (
-    PipelineError,
-    Rows,
-    Sessions,
-    Spec,
-    State,
-    Table,
-    millis,
-    scan_options,
-    windows_of_arguments,
-    zone_name,
-)
+from strandline.pipeline._specs import PipelineError, Spec, millis, scan_options, windows_of_arguments, zone_name
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence

@@ -27,9 +27,9 @@ from strandline.scan._ends import UncheckedEnds
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline._base.job_arguments import State
     from strandline.pipeline._keyed import KeyedRows
     from strandline.pipeline._memory import StateStore
-    from strandline.pipeline._specs import State
     from strandline.pipeline._windows import Windows
     from strandline.pipeline._writer import MicroBatchWriter
 

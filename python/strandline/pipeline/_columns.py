@@ -8,14 +8,16 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.times import in_zone, is_local, is_text, is_time, looks_like_seconds, millis_of, parse_times
+from strandline._base.event_time import check_not_seconds, check_time_type
+from strandline._base.job_arguments import source_of
+from strandline._base.times import in_zone, is_local, is_text, is_time, millis_of, parse_times
 from strandline._input.batch import DELETED, INTERNAL_PREFIX, visible
 from strandline._sql.query_columns import record_first_names, spellings
 from strandline.pipeline._copying import ORIGINAL, RECORD_KEY, record_columns, with_marks
 from strandline.pipeline._fields import at_path
 from strandline.pipeline._keyed import as_bytes, identities
 from strandline.pipeline._partition_buffer import EXACT, KEY, TEXT, TIME
-from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError, source_of
+from strandline.pipeline._specs import IS_PREVIOUS, RECORD_COLUMNS, PipelineError
 from strandline.pipeline._sql import references_to
 
 if TYPE_CHECKING:
@@ -175,10 +177,7 @@ def _with_event_time(
         return _TimedRows(table.append_column(TIME, pa.nulls(table.num_rows, pa.int64())), {})
 
     cells = table[column]
-    if not is_time(cells.type) and not is_text(cells.type):
-        raise PipelineError(
-            f"column {column!r} of input {name!r} is {cells.type}: an event time must be a timestamp, text or a number"
-        )
+    check_time_type(f"column {column!r} of input {name!r}", cells.type, PipelineError)
 
     zone = rows.zone or (None if is_legacy else _zone_of_days(spec, name, column, cells))
     times = _instants(cells, rows.unit, zone)
@@ -250,12 +249,8 @@ def _selected_sources(name: str, table: pa.Table, columns: dict[str, str], lacks
 def _millis(name: str, column: str, cells: Any, times: Any, unit: str | None) -> Any:
     """Return `times`, the `_instants` of a column's `cells`, as epoch milliseconds."""
     millis = millis_of(times, unit)
-    if unit is None and looks_like_seconds(cells, millis):
-        message = (
-            f"column {column!r} of input {name!r} contains 10-digit timestamps, which would be read as milliseconds "
-            "and fall in 1970"
-        )
-        raise PipelineError(f'{message}: pass unit="s" to read them as seconds, or unit="ms" if that is intended')
+    if unit is None:
+        check_not_seconds(f"column {column!r} of input {name!r}", cells, millis, PipelineError)
     return millis
 
 

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline._base.arrow import empty_table
+from strandline._base.job_arguments import Rows, Table, source_of
 from strandline._base.times import is_text
 from strandline._input.batch import DELETED
 from strandline._input.column_types import became_text, decode_schema, encode_schema, leaf_types, leaves, paths, retyped
@@ -25,7 +26,7 @@ from strandline.pipeline._fields import (
     mixed_type_fields,
     with_zone,
 )
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.pipeline._sql import references_to
 from strandline.scan import _formats as formats, _reading as reading
 

@@ -10,7 +10,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from strandline import errors
-from strandline._base.arrow import text
+from strandline._base.arrow import count_before, text
+from strandline._base.job_arguments import Rows, Table
 from strandline._input.batch import DELETED, NO_ROWS, OFFSET, PARTITION, PROBLEM
 from strandline._input.job_input import UNLIMITED, JobInput, Scanned
 from strandline._jobs.cursor import InputCursor
@@ -18,8 +19,8 @@ from strandline.pipeline._columns import prepare_input, with_field_names
 from strandline.pipeline._copying import RECORD_KEY
 from strandline.pipeline._fields import concat, conformed
 from strandline.pipeline._input_schema import InputSchema, table_of
-from strandline.pipeline._partition_buffer import KEY, STAMP, count_before
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, Rows, Table
+from strandline.pipeline._partition_buffer import KEY, STAMP
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.pipeline._unions import with_original_fields
 from strandline.scan import _reading as reading
 

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import integer
+from strandline._base.arrow import count_before, integer
 from strandline._input.batch import INTERNAL_PREFIX, OFFSET, visible
 from strandline.pipeline._fields import concat
-from strandline.pipeline._partition_buffer import ENDLESS, NEVER, count_before, plausible_times
+from strandline.pipeline._partition_buffer import ENDLESS, NEVER, plausible_times
 
 if TYPE_CHECKING:
     from collections.abc import Collection

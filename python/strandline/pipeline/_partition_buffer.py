@@ -10,7 +10,6 @@ same rows as before. If `lateness` has changed since, `earlier_limits` holds the
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -18,7 +17,8 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from strandline._base.arrow import FALSE, integer, integers, null, text
+from strandline._base.arrow import FALSE, count_before, integer, integers, null, text
+from strandline._base.event_time import advance_clock, is_behind
 from strandline._input.batch import INTERNAL_PREFIX, OFFSET, PROBLEM
 from strandline.pipeline._grid import DAY
 
@@ -145,11 +145,6 @@ def is_sorted(values: Any) -> bool:
 def is_within(numbers: Any, start: int, end: int) -> Any:
     """Return a mask for `start <= numbers < end`."""
     return pc.and_(pc.greater_equal(numbers, integer(start)), pc.less(numbers, integer(end)))
-
-
-def count_before(column: Any, value: int) -> int:
-    """Return the number of elements less than `value` in a sorted column."""
-    return bisect_left(column, value, key=lambda cell: int(cell.as_py()))
 
 
 def plausible_times(rows: pa.Table) -> Any:
@@ -331,10 +326,7 @@ class PartitionBuffer:
         reasons = _rejected(unusable, is_too_early, text(TOO_EARLY))
 
         valid_times = times if reasons.null_count == len(times) else pc.if_else(reasons.is_null(), times, _NULL)
-        counted = self.times_outside_span(rows, valid_times)
-        clocks = pc.cumulative_max(pa.concat_arrays([integers([self.clock]), counted.fill_null(integer(NEVER))]))
-        self.clock = clocks[-1].as_py()
-        clocks_before = clocks[:-1]
+        clocks_before, self.clock = advance_clock(self.clock, self.times_outside_span(rows, valid_times))
 
         if lateness is None:
             # A row from the future is counted too. It has not advanced the clock, so it closes no window.
@@ -342,8 +334,8 @@ class PartitionBuffer:
             return CheckedRows(unusable, clocks_before)
 
         # Skip the exact check in the common case that no row is out of order by more than `lateness`.
-        earliest = pc.subtract(clocks_before, integer(lateness))
-        if pc.any(pc.less(times, earliest)).as_py():
+        if pc.any(is_behind(times, clocks_before, lateness)).as_py():
+            earliest = pc.subtract(clocks_before, integer(lateness))
             reasons = _rejected(reasons, pc.less(times, floor(earliest, grid)), text(LATE))
 
         if self.moves or marks:

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from strandline._base.job_arguments import source_of
 from strandline._base.times import as_dates, cast, in_zone, is_text, parse_times
 from strandline._input.batch import DELETED, OFFSET, PARTITION, PROBLEM
 from strandline._schemas import has_columns, to_arrow
@@ -29,7 +30,7 @@ from strandline.pipeline._outputs import record_timestamps
 from strandline.pipeline._partition_buffer import KEY, NEVER, REASON, STAMP
 from strandline.pipeline._query import column_errors, to_table
 from strandline.pipeline._sessions import create_windows
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError, source_of
+from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
 from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._watermark_reader import watermark_readers

@@ -21,7 +21,7 @@ from strandline.pipeline._partition_buffer import KEY, TIME, between
 from strandline.pipeline._time_order import in_time_order, with_time_columns_only
 
 if TYPE_CHECKING:
-    from strandline.pipeline._specs import Rows
+    from strandline._base.job_arguments import Rows
 
 # The size of a changelog record's payload. Base64 adds a third, and a record may be 1 MiB by default.
 _RECORD_BYTES = 256 << 10

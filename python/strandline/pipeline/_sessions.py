@@ -22,8 +22,9 @@ from strandline.pipeline._windows import Call, Windows
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from strandline._base.job_arguments import Sessions
     from strandline.pipeline._partition_buffer import PartitionId
-    from strandline.pipeline._specs import Sessions, Spec
+    from strandline.pipeline._specs import Spec
 
 
 class _RowSessions(NamedTuple):

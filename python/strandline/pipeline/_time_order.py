@@ -12,7 +12,7 @@ from strandline._input.batch import INTERNAL_PREFIX
 from strandline.pipeline._partition_buffer import END, EXACT, START, TIME, is_sorted
 
 if TYPE_CHECKING:
-    from strandline.pipeline._specs import Rows
+    from strandline._base.job_arguments import Rows
 
 
 def with_time_columns_only(table: pa.Table) -> pa.Table:

@@ -21,11 +21,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, SupportsIndex
 
 from strandline._base import advice
+from strandline._base.committed import Committed, committed
 from strandline._base.optional import needs
 from strandline._base.progress import Progress
 from strandline.errors import KafkaError
 from strandline.scan import _commits as commits, _ends as ends, _preview as preview, _reading as reading
-from strandline.scan._committed import Committed, committed
 from strandline.scan._conversions import ScanConversions
 from strandline.scan._pickling import PickledScan, token
 from strandline.scan._warnings import warn_incomplete_ranges
