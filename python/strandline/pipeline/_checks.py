@@ -325,7 +325,7 @@ class BatchingCheck:
         self._earlier: Call | None = None
         self._has_checked_empty_call = False
 
-        self._may_rerun_query = is_enabled and not query.has_side_effects
+        self._may_rerun_query = is_enabled and not query.spec.has_side_effects
 
     def state(self) -> list[Any]:
         """Return the data to save in the checkpoint."""

@@ -43,6 +43,7 @@ if TYPE_CHECKING:
 LOG = logging.getLogger("strandline")
 # A float64 represents every integer up to this value exactly.
 _MAX_EXACT_INTEGER = 2**53
+_METADATA_COLUMNS = (*RECORD_COLUMNS, DELETED)
 
 
 def _inferred(scan: NativeScan) -> pa.Schema:
@@ -272,7 +273,7 @@ class InputSchema:
                 if self.is_inferred:
                     self._merge_fields(_inferred(scan._native))
                 else:
-                    self.with_known_fields(self.without_errors(table_of(scan._native)))
+                    self._note_registered_fields(scan._native)
 
         if self.is_inferred and self.fields is not None and not self._has_searched:
             self._has_searched = True
@@ -291,7 +292,7 @@ class InputSchema:
         elif self.has_fields and self.options["value_format"] != "json":
             with suppress(ValueError):
                 scan = self.topic.scan(partitions=self.partitions, **self.options)._native.widened()
-                self.with_known_fields(self.without_errors(table_of(scan)))
+                self._note_registered_fields(scan)
         return self.fields != known
 
     def widen(self, scan: NativeScan, rescan: Callable[..., Scan]) -> None:
@@ -451,26 +452,28 @@ class InputSchema:
         )
 
     def with_known_fields(self, table: pa.Table) -> pa.Table:
-        """Add the columns from other versions of the registered schema, and remember any new columns."""
-        metadata_columns = [name for name in table.column_names if name in (*RECORD_COLUMNS, DELETED)]
-        known = self.field_columns()
-        scanned = table.schema
+        """Add the columns from other versions of the registered schema."""
+        metadata = table.select([name for name in table.column_names if name in _METADATA_COLUMNS])
         # Concatenating with empty tables orders the columns, adds the missing ones and unifies their types.
-        table = concat([table.select(metadata_columns).slice(0, 0), empty_table(known), table])
-        self._require_same_types(known, table.schema)
-        self._warn_of_mixed_types(mixed_type_fields(known, scanned, table.schema))
+        return concat([metadata.slice(0, 0), empty_table(self.field_columns()), table])
+
+    def note_columns(self, scanned: pa.Schema, both: pa.Schema) -> None:
+        """Check and remember `both`, the columns that `with_known_fields` returns for the `scanned` ones."""
+        known = self.field_columns()
+        self._require_same_types(known, both)
+        self._warn_of_mixed_types(mixed_type_fields(known, scanned, both))
 
         # A field named like a metadata column is read as `value.NAME`, but is stored under its own name.
         unprefixed = {f"value.{name}": name for name in RECORD_COLUMNS}
-        fields = [
-            field.with_name(unprefixed.get(field.name, field.name))
-            for field in table.schema
-            if field.name not in metadata_columns
-        ]
-        if fields and pa.schema(fields) != self.fields:
-            self.fields = pa.schema(fields)
+        columns = [field for field in both if field.name not in _METADATA_COLUMNS]
+        fields = pa.schema([field.with_name(unprefixed.get(field.name, field.name)) for field in columns])
+        if fields and fields != self.fields:
+            self.fields = fields
             self.revision += 1
-        return table
+
+    def _note_registered_fields(self, scan: NativeScan) -> None:
+        table = self.without_errors(table_of(scan))
+        self.note_columns(table.schema, self.with_known_fields(table).schema)
 
     def field_columns(self) -> pa.Schema:
         """Return the known value fields, renamed to their column names."""

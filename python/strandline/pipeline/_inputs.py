@@ -173,7 +173,9 @@ class Reader(JobInput):
 
         table = self.schema.without_errors(table)
         if self.schema.options["value_format"] != "json" and self.schema.has_fields:
-            table = with_original_fields(self.schema.with_known_fields(table), (*RECORD_COLUMNS, DELETED))
+            completed = self.schema.with_known_fields(table)
+            self.schema.note_columns(table.schema, completed.schema)
+            table = with_original_fields(completed, (*RECORD_COLUMNS, DELETED))
         if isinstance(self.input, Table):
             internal[KEY] = table["key"]
 

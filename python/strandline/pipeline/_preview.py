@@ -5,6 +5,7 @@ from __future__ import annotations
 import warnings
 from collections import Counter
 from contextlib import suppress
+from importlib.util import find_spec
 from itertools import starmap
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -22,15 +23,16 @@ from strandline.pipeline._columns import prepare_input, with_field_names
 from strandline.pipeline._copying import value_columns, with_marks, without_hidden
 from strandline.pipeline._duck import narrowed
 from strandline.pipeline._fields import concat, with_zone
+from strandline.pipeline._frames import column_errors, to_frame, to_table
 from strandline.pipeline._input_schema import search_all
 from strandline.pipeline._inputs import Reader, by_partition
 from strandline.pipeline._memory import replayed
 from strandline.pipeline._merge import ranked
 from strandline.pipeline._outputs import record_timestamps
 from strandline.pipeline._partition_buffer import KEY, NEVER, REASON, STAMP
-from strandline.pipeline._query import column_errors, to_table
 from strandline.pipeline._sessions import create_windows
-from strandline.pipeline._specs import RECORD_COLUMNS, PipelineError
+from strandline.pipeline._specs import NO_TOPIC, RECORD_COLUMNS, PipelineError
+from strandline.pipeline._sql_engine import SqlEngine
 from strandline.pipeline._starts import first_ranges, resolve_start, resumable_state
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._watermark_reader import watermark_readers
@@ -193,6 +195,23 @@ def _with_schema(name: str, table: pa.Table, fields: pa.Schema, kept: list[str])
     return typed
 
 
+def as_frames(query: Query, inputs: Inputs, frame: str | None, check: bool) -> Any:
+    """Run the preview, and return one DataFrame, or a dict by topic unless only the main output has a result."""
+    spec = query.spec
+    if frame not in (None, "polars", "pandas", "pyarrow"):
+        message = f'frame is {frame!r}: it must be "polars", "pandas" or "pyarrow"'
+        raise ValueError(message)
+    if frame is None and spec.sql is not None:
+        frame = next(name for name in ("polars", "pandas", "pyarrow") if find_spec(name))
+    # A query function's results default to the DataFrame type of its first input.
+    kind = frame or next(iter(query.engine.frame_kinds.values())).replace("lazy", "polars")
+
+    tables = preview(spec, query, inputs, check)
+    results = {topic: to_frame(table, kind) for topic, table in tables.items()}
+    output = spec.output or NO_TOPIC
+    return results[output] if [*results] == [output] else results
+
+
 def preview(spec: Spec, query: Query, inputs: Inputs, check: bool) -> Tables:
     """Return the query's results by topic, including windows that are still open."""
     windows = create_windows(spec, query.wants_windows)
@@ -259,7 +278,8 @@ def _rejection_summary(spec: Spec, inputs: Inputs, reasons: Counter[str]) -> str
 
 def _with_output_types(spec: Spec, query: Query, topic: str, table: pa.Table) -> pa.Table:
     """Cast a result to the types that would be written: its declared schema, and int64 for integer sums."""
-    sql_types = {} if topic in spec.states else query.sql_types.get(topic, {})
+    engine = query.engine
+    sql_types = engine.sql_types.get(topic, {}) if isinstance(engine, SqlEngine) and topic not in spec.states else {}
     written_types = {
         field.name: narrowed(field.type, sql_types[field.name]) for field in table.schema if field.name in sql_types
     }

@@ -12,13 +12,13 @@ from strandline._base.arrow import empty_table
 from strandline._input.batch import PROBLEM
 from strandline._input.job_input import Budget
 from strandline.pipeline._checks import BatchingCheck
+from strandline.pipeline._frames import column_errors
 from strandline.pipeline._input_schema import search_all
 from strandline.pipeline._inputs import by_partition
 from strandline.pipeline._key_types import with_stable_keys
 from strandline.pipeline._merge import merged, ranked
-from strandline.pipeline._query import NO_TOPIC, column_errors
 from strandline.pipeline._read_budget import MIN_BATCH_BYTES
-from strandline.pipeline._specs import PipelineError
+from strandline.pipeline._specs import NO_TOPIC, PipelineError
 from strandline.pipeline._tables import KeptTable
 from strandline.pipeline._topics import check_tables
 from strandline.pipeline._windows import Call
@@ -142,7 +142,7 @@ class QueryCalls:
     def try_query(self) -> None:
         """Run the SQL on empty inputs to report errors early, because the first window may not close for a day."""
         query = self._context.query
-        if self._has_tried_query or self._spec.sql is None or query.has_side_effects:
+        if self._has_tried_query or self._spec.sql is None or self._spec.has_side_effects:
             return
         if not all(self._readers[name].schema.has_columns for name in self._spec.rows):
             return

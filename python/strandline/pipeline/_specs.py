@@ -28,6 +28,8 @@ if TYPE_CHECKING:
 
 # The column that marks the rows that an input receives because of `previous=`.
 IS_PREVIOUS = "is_previous"
+# The placeholder topic name for the result of a pipeline that has no output, and so can only be previewed.
+NO_TOPIC = ""
 
 
 def millis(name: str, duration: object, *, is_exact: bool = False) -> int:
@@ -310,6 +312,11 @@ class Spec:
         if isinstance(self.query, dict):
             return tuple(self.query.values())
         return (self.query,) if isinstance(self.query, str) else ()
+
+    @property
+    def has_side_effects(self) -> bool:
+        """Whether the query is SQL that writes files or commits, and so must not be rerun for checks."""
+        return self.sql is not None and not self.sql.kinds.isdisjoint({"COPY", "EXPORT", "TRANSACTION"})
 
     @property
     def may_reject(self) -> bool:

@@ -92,7 +92,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
                 "delete them with reset(clear=True) if no other producer writes to the outputs, or use a "
                 "strandline.state, which every reset clears"
             )
-            warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=3)
+            warnings.warn(f"{message}, so the next run may count rows twice: {advice}", stacklevel=4)
 
     # Find downstream pipelines by their state topics. Each one commits its offsets to a group with its name.
     for state_topic in client.topics():
@@ -111,7 +111,7 @@ def warn_of_rows_counted_twice(spec: Spec, client: Connected, outputs: set[str],
                     "call reset(clear=True) on both, starting with the downstream pipeline, if no other producer "
                     "writes to their outputs"
                 )
-                warnings.warn(f"{message}, so it may count rows twice: {advice}", stacklevel=3)
+                warnings.warn(f"{message}, so it may count rows twice: {advice}", stacklevel=4)
 
 
 def _write_problem(writer: MicroBatchWriter, topic: str, **options: Any) -> str | None:
