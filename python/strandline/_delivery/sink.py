@@ -16,6 +16,7 @@ from strandline._delivery.runner import DeliveryRunner
 from strandline._delivery.target import TopicTarget
 from strandline._delivery.text_reader import Reader, chosen_fields, with_formats
 from strandline._input.batch import OFFSET, PARTITION, InvalidRecord, read_all, visible
+from strandline._input.column_types import required
 from strandline._input.declared import EVENT_COLUMNS, micro_batch_budget, with_originals
 from strandline._jobs.cursor import ONLY_RETAINED
 from strandline._jobs.display import newest_rows
@@ -36,6 +37,12 @@ if TYPE_CHECKING:
     from strandline._jobs.topics import Ranges
     from strandline._sql.upstream import Upstream
     from strandline.typing import ValueReading
+
+
+def _part(ranges: Ranges, start: int, end: int) -> Ranges:
+    """Return the offsets from position `start` to `end` within each range."""
+    parts = {partition: (first + start, min(last, first + end)) for partition, (first, last) in ranges.items()}
+    return {partition: (first, last) for partition, (first, last) in parts.items() if first < last}
 
 
 class BaseSinkRunner(DeliveryRunner[PipelineStatus]):
@@ -171,7 +178,7 @@ class SinkTarget(TopicTarget):
         runner.spec = with_formats(runner.spec, partial(self.cursor.scan, ranges))
         named_columns = self._earlier_named_columns()
         batch = self._read_and_name(ranges, named_columns)
-        self._check_fields(batch)
+        self._check_fields(batch, named_columns)
         self.named_columns = frozenset(named_columns) if runner.spec.columns is None else None
         return batch._replace(possible_gaps=unread)
 
@@ -196,14 +203,38 @@ class SinkTarget(TopicTarget):
             named_columns |= {*self.runner.spec.key, *batch.undeclared_fields}.intersection(self._table.writable)
         return named_columns
 
+    def _new_columns(self, batch: Batch, named_columns: set[str]) -> set[str]:
+        return set(self._table.writable).intersection(batch.undeclared_fields) - named_columns
+
     def _read_and_name(self, ranges: Ranges, named_columns: set[str]) -> Batch:
-        """Read records as rows, after adding the columns that they name to `named_columns`."""
-        while True:
-            batch = self._read(ranges, named_columns)
-            new_columns = set(self._table.writable).intersection(batch.undeclared_fields) - named_columns
-            if self.runner.spec.columns is not None or not new_columns:
-                return batch
-            named_columns |= new_columns
+        """Read records as rows, after adding the columns that the first record of a partition names.
+
+        The micro-batch ends before any later record that names a new column. Otherwise, the earlier rows would write
+        null to that column instead of leaving its value or default.
+        """
+        if self.runner.spec.columns is not None:
+            return self._read(ranges, ())
+
+        while self._new_columns(batch := self._read(ranges, named_columns), named_columns):
+            covered = {partition: (ranges[partition][0], end) for partition, end in batch.ends.items()}
+            if first_columns := self._new_columns(self._read(_part(covered, 0, 1), named_columns), named_columns):
+                named_columns |= first_columns
+            else:
+                ranges = _part(covered, 0, self._count_before_new_column(covered, named_columns))
+        return batch
+
+    def _count_before_new_column(self, ranges: Ranges, named_columns: set[str]) -> int:
+        """Return how many offsets of each partition precede a new column. The first offsets must not name one."""
+        count = 1
+        limit = max(end - first for first, end in ranges.values()) - 1
+        while count < limit:
+            # Read at most as many offsets again, because a new column tends to appear early.
+            middle = min(2 * count, (count + limit + 1) // 2)
+            if self._new_columns(self._read(_part(ranges, count, middle), named_columns), named_columns):
+                limit = middle - 1
+            else:
+                count = middle
+        return count
 
     def _check_selected_columns(self) -> bool:
         """Fail if `columns` names a field that the captured table lacks. Return whether that could be checked."""
@@ -215,13 +246,13 @@ class SinkTarget(TopicTarget):
             raise PipelineError(f"{self.runner.title} has stopped, because {problem}: {advice}")
         return True
 
-    def _check_fields(self, batch: Batch) -> None:
+    def _check_fields(self, batch: Batch, named_columns: set[str]) -> None:
         """Fail before a micro-batch that would lose a field, or write nulls for a column that no longer exists."""
         spec = self.runner.spec
         undeclared = list(batch.undeclared_fields)
         if spec.columns is None:
             if lacking := self._without_dropped(undeclared):
-                raise self._lacks_columns(lacking)
+                raise self._lacks_columns(lacking, named_columns)
         elif not self._check_selected_columns() and undeclared and batch.rows.num_rows:
             # In a topic that is not from a capture, the field may just be rare, so only warn.
             for name, field in chosen_fields(spec).items():
@@ -230,11 +261,21 @@ class SinkTarget(TopicTarget):
                     message = f"found no value for the field {field!r} of columns=, but the records have {others}"
                     self.runner.log_once(f"field {field}", f"{message}. It writes null, so check the name")
 
-    def _lacks_columns(self, fields: list[str]) -> PipelineError:
+    def _lacks_columns(self, fields: list[str], named_columns: set[str]) -> PipelineError:
         """Return the error for fields that have no target column."""
         spec = self.runner.spec
-        actions = ", ".join(f"ADD COLUMN {self._table.quote(name)} <type>" for name in fields[:10])
-        advice = f"run ALTER TABLE {self._table.sql_name} {actions}, or choose fields with columns="
+        table = self._table
+        # SQLite adds only one column per statement.
+        statements = [f"ALTER TABLE {table.sql_name} ADD COLUMN {table.quote(name)} <type>" for name in fields[:10]]
+        advice = f"run {'; '.join(statements)}, or choose fields with columns="
+
+        similar = {name: field for name in table.writable for field in fields if name.lower() == field.lower()}
+        if similar and named_columns.isdisjoint(similar):
+            written = sorted({*named_columns, *spec.key, *required(spec.schema).intersection(table.writable)})
+            columns = {name: f"value.{name}" if name in RECORD_COLUMNS else name for name in written} | similar
+            advice = f"its column {min(similar)} differs only in case, so pass columns={columns!r}"
+        elif similar:
+            advice += f". If the database ignores case, use another name than {min(similar)}, and map it with columns="
         if spec.value_format != "debezium" and {"before", "after"} <= {*fields}:
             advice = 'the events of a capture need value_format="debezium". Otherwise ' + advice
 

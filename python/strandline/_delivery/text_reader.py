@@ -86,7 +86,7 @@ class Reader(DeclaredInput):
         table: TableColumns,
         named_columns: Collection[str],
     ) -> None:
-        """Create a reader for the columns in `columns`, or else for the key and the `named_columns`."""
+        """Create a reader for `columns`, or else for the key, the required fields and `named_columns`."""
         # JSON keys are read as text and parsed later.
         key_format = "text" if spec.key_format in ("auto", "json") else spec.key_format
         super().__init__(cursor, pause, replace(spec, key_format=key_format))
@@ -96,7 +96,7 @@ class Reader(DeclaredInput):
         self._event_columns = EVENT_COLUMNS if self._has_events else ()
 
         # Omit the columns that no record has named, so that they keep their values and defaults.
-        provided = {*named_columns, *spec.key, *self._event_columns}
+        provided = {*named_columns, *spec.key, *self._required_fields, *self._event_columns}
         provided.update(f"debezium.{name}" for name in self._event_columns)
         given = spec.columns or {name: f"value.{name}" for name in table.writable if name in provided}
         # The record column or the field that each target column receives.

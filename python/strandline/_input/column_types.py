@@ -20,9 +20,10 @@ Path = tuple[str, ...]
 _REQUIRED = b"strandline.required"
 
 
-def required(declared: pa.Schema) -> set[str]:
+def required(declared: pa.Schema | None) -> set[str]:
     """Return the top-level fields of a declared schema that must not be null."""
-    return {field.name for field in declared if not field.nullable or _REQUIRED in (field.metadata or {})}
+    fields = [] if declared is None else pa.schema(declared)
+    return {field.name for field in fields if not field.nullable or _REQUIRED in (field.metadata or {})}
 
 
 def without_required(declared: pa.Schema) -> pa.Schema:

@@ -101,7 +101,7 @@ class DeclaredInput(JobInput):
         self._key = spec.key
         self._key_format = spec.key_format
         self._has_events = spec.value_format == "debezium"
-        self._required_fields = set() if spec.schema is None else required(pa.schema(spec.schema))
+        self._required_fields = required(spec.schema)
 
     def _records(self, ranges: Ranges) -> NativeScan:
         return self.cursor.scan(ranges, columns=["offset"], batch_rows=self.batch_rows)._native

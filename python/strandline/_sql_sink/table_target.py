@@ -63,7 +63,12 @@ class SqlReplica(SinkReplica):
         if missing := [name for name in version.columns if name not in [*table.types, *table.generated]]:
             sql_type = ddl.column_type(self._fields(version).field(missing[0]).type, db.dialect).compile(db.dialect)
             column = f"{quote(db.dialect, missing[0])} {sql_type}"
-            statement = f"ALTER TABLE {self._name.quoted(db)} ADD {column}"
+            action = f"ADD {column}"
+            for name in table.types.keys() - version.columns.keys():
+                # Most databases would reject a second column that differs only in case.
+                if name.lower() == missing[0].lower():
+                    action = f"RENAME COLUMN {quote(db.dialect, name)} TO {quote(db.dialect, missing[0])}"
+            statement = f"ALTER TABLE {self._name.quoted(db)} {action}"
             raise self._error(f"the table lacks columns ({', '.join(missing)})", f"run {statement}")
 
         if self._state is None:

@@ -142,7 +142,8 @@ class Sink(BaseJob[PipelineStatus]):
         The format of a topic's values, such as "connect" or "debezium". "auto" reads JSON, Avro and Protobuf.
     schema : generated Protobuf class, str or dict, optional
         The Protobuf or Avro definition of values that have no schema ID. A SQLAlchemy sink also accepts a
-        pyarrow schema, a dict of pyarrow types or a model, as the column types of a missing table.
+        pyarrow schema, a dict of pyarrow types or a model, as the column types of a missing table. A record without
+        a required field is invalid.
     key_schema : generated Protobuf class, str or dict, optional
         The Protobuf or Avro definition of keys that have no schema ID.
     errors : {"raise", "reject"}, default "raise"

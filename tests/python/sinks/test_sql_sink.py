@@ -1,9 +1,12 @@
 """Sinks that write through SQLAlchemy, to SQLite and to MariaDB."""
 
+import ast
 import itertools
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from dataclasses import dataclass
 from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
@@ -14,7 +17,7 @@ import pytest
 import sqlalchemy as sa
 
 import strandline as sl
-from support.advice import failure
+from support.advice import failure, statement_in
 from support.mariadb import MariaDb, mariadb
 from support.waiting import until
 
@@ -279,3 +282,58 @@ def test_a_column_without_a_type_is_rejected(case: Case) -> None:
     case.send({"id": 1})
     failure(case.sink(key="id"), "column id of table t has no type")
     assert case.rows() == []
+
+
+@pytest.mark.parametrize("batch_rows", [1, 2, 100])
+def test_defaults_do_not_depend_on_batch_boundaries(case: Case, batch_rows: int) -> None:
+    case.create("id int, tier text DEFAULT 'basic', n int DEFAULT 7")
+    case.send({"id": 1}, {"id": 2}, {"id": 3}, {"id": 4, "tier": "gold"}, {"id": 5}, {"id": 6, "n": 1})
+    case.run(batch_rows=batch_rows)
+    assert [row[1:] for row in case.rows()] == [*3 * [("basic", 7)], ("gold", 7), (None, 7), (None, 1)]
+
+
+@dataclass
+class Order:
+    id: int
+    amount: int
+    note: str | None = None
+
+
+def test_a_required_field_is_enforced(case: Case) -> None:
+    case.send({"id": 1}, key="1")
+    failure(case.sink(schema=Order, key="id"), "offset 0 .* no value for the field amount, which the schema requires")
+    case.send({"id": 2, "amount": 5}, {"id": 3, "amount": None}, {"id": 4, "amount": 6})
+    case.send(None, key="4")
+    assert case.run(schema=Order, key="id", errors="reject").rejected == 2
+    assert case.rows() == [(2, 5, None)]
+
+
+@each_database
+def test_advice_maps_a_field_to_a_column_that_differs_in_case(case: Case) -> None:
+    case.create("id int, name text")
+    case.send({"id": 1, "Name": "Ada"})
+    [columns] = re.findall(r"pass columns=(\{.*?\})", failure(case.sink(), "only in case"))
+    case.run(columns=ast.literal_eval(columns))
+    assert case.rows() == [(1, "Ada")]
+
+
+@each_database
+def test_advice_adds_several_columns(case: Case) -> None:
+    case.create("id int")
+    case.send({"id": 1, "a": 2, "b": 3})
+    for statement in statement_in(failure(case.sink(), "ADD COLUMN")).partition(", or choose")[0].split("; "):
+        case.sql(statement.replace("<type>", "int"))
+    case.run()
+    assert case.rows() == [(1, 2, 3)]
+
+
+@each_database
+def test_advice_renames_a_replica_column_that_differs_in_case(case: Case) -> None:
+    case.create("total bigint")
+    case.send({"n": 2})
+    view = case.cluster.view(f"{case.name}_totals", f'SELECT max(n) AS "Total" FROM {case.name}')
+    view.run(until="latest")
+    sink = case.cluster.sink(case.name + "-out", f"views.{view.name}", case.url, table="t")
+    case.sql(statement_in(failure(sink, "lacks columns")))
+    sink.run(until="latest")
+    assert case.rows() == [(2,)]
