@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from itertools import product
 from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
@@ -22,6 +23,10 @@ if TYPE_CHECKING:
 
 # The number of offsets per read in the search for a partition's last change event.
 _TAIL_RECORDS = 100
+# The number of offsets before a micro-batch in which to look for the old name of a field.
+_RECENT_RECORDS = 1000
+# The metadata key under which `_schemas/columns.py` lists the aliases of a model's field.
+_ALIASES = b"strandline.names"
 
 
 def sampled_fields(topic: Topic, records: NativeScan, value_format: str) -> list[pa.Field]:
@@ -55,18 +60,24 @@ def _fields_after_change(topic: Topic, records: NativeScan) -> list[str] | None:
 class MissingFields:
     """Reports the declared fields that the records lack."""
 
-    def __init__(self, runner: BaseRunner[Any], topic: Topic, declared: list[str]) -> None:
+    def __init__(self, runner: BaseRunner[Any], topic: Topic, declared: pa.Schema | None) -> None:
         """Start without any reported fields."""
         self._runner = runner
         self._topic = topic
-        self._declared = declared
+        fields = list(declared or ())
+        aliases = [name for field in fields for name in json.loads((field.metadata or {}).get(_ALIASES, "[]"))]
+        self._declared = [field.name for field in fields] + aliases
         self._reported: set[str] = set()
+        # Pairs of a declared field and an undeclared field that is known not to replace it.
+        self._unrelated: set[tuple[str, str]] = set()
 
     def check(self, columns: dict[str, pa.Array], batch: Batch, records: NativeScan, value_format: str) -> None:
         """Raise if a field may have been renamed, and otherwise warn. `columns` holds the batch's values by field."""
         nullable = {field for field in self._declared if field in columns and columns[field].null_count}
         if nullable and value_format == "debezium":
             self._check_last_event(nullable, batch.rows, records)
+        elif nullable and value_format == "schema":
+            self._check_versions(nullable, batch, records)
         if empty := {field for field in nullable - self._reported if columns[field].null_count == batch.record_count}:
             self._check_sample(empty, records, value_format)
 
@@ -92,6 +103,37 @@ class MissingFields:
             log = self._topic.scan(columns=["offset"])._native
             missing -= {field.name for field in sampled_fields(self._topic, log, value_format)}
         self._warn(missing, f"the sampled records of {self._topic.name} have", present, "Check the name")
+
+    def _check_versions(self, nullable: set[str], batch: Batch, records: NativeScan) -> None:
+        """Raise if the latest registered schema has an undeclared field in place of a declared one.
+
+        Two fields of the same type count as one renamed field if both have values, but never in the same record.
+        """
+        # A scan without records has only the fields of the latest version.
+        newest = {field.name for field in sampled_fields(self._topic, records.within([]), "schema")}
+        if not (pairs := {*product(nullable - newest, newest - {*self._declared})} - self._unrelated):
+            return
+
+        log = self._topic._job_scan(columns=["offset"])._native
+        starts = {partition: first for partition, first, _ in records.ranges}
+        recent = [
+            (partition, max(first, starts.get(partition, end) - _RECENT_RECORDS), batch.ends.get(partition, end))
+            for partition, first, end in log.ranges
+        ]
+        scan = latest.shaped(self._topic, log.within(recent), value_format="schema", columns=["value"], errors="null")
+        rows = scan.to_pyarrow()
+        values = {
+            name.removeprefix("value."): rows[name] for name, content in scan._native.columns if content == "field"
+        }
+
+        for field, successor in sorted(pairs):
+            old, new = values.get(field), values.get(successor)
+            if new is None or new.null_count == len(new):
+                continue
+            is_comparable = old is not None and old.type == new.type and old.null_count < len(old)
+            if is_comparable and not pc.any(pc.and_(pc.is_valid(old), pc.is_valid(new))).as_py():
+                raise self._renamed_error(field, [successor])
+            self._unrelated.add((field, successor))
 
     def _check_last_event(self, nullable: set[str], rows: pa.Table, records: NativeScan) -> None:
         """Report the declared fields that the last change event's new row lacks. Its old row may still have them.

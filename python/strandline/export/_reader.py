@@ -67,7 +67,7 @@ class Reader(DeclaredInput):
         self._spec = spec
         self._runner = runner
         self._schema = None if spec.schema is None else without_required(pa.schema(spec.schema))
-        self._missing_fields = MissingFields(runner, self.topic, [] if self._schema is None else self._schema.names)
+        self._missing_fields = MissingFields(runner, self.topic, self._schema)
 
         # The declared type of each field that is scanned as a string.
         self._captured_types: dict[str, pa.DataType] = {}

@@ -143,3 +143,18 @@ def test_export_fails_if_compaction_removed_unread_tombstone(tmp_path: Path) -> 
         export.reset(clear=True)
         export.run(until="latest")
         assert delta_rows(tmp_path)["id"].to_pylist() == [2]
+
+
+@pytest.mark.parametrize("columns", [None, {"key": "key", "price": "price"}], ids=["field", "record-key"])
+def test_a_tombstone_deletes_by_a_column_named_key(table: Lake, columns: Any) -> None:
+    for name in "ab":
+        table.send([{"key": name, "price": 5}], key={"key": name})
+    table.send([None], key={"key": "a"})
+    schema = {"price": pa.int64()} if columns else {"key": pa.string(), "price": pa.int64()}
+    table.run(schema=schema, key="key", columns=columns)
+    assert table.column("key") == (['{"key":"b"}'] if columns else ["b"])
+
+
+def test_a_null_change_event_is_skipped_without_a_key(table: Lake) -> None:
+    table.send([{"op": "c", "after": {"id": 1, "price": 5}}, "null"])
+    assert table.run(schema=PRICES["schema"], value_format="debezium").written == 1

@@ -17,6 +17,7 @@ from strandline.export._parquet import ParquetTarget
 from support.advice import failure, follow_reset
 from support.lakes import Lake
 from support.pipelines import CrashError
+from support.schemas import record
 from support.waiting import until
 
 KEYED: dict[str, Any] = {"schema": {"id": pa.int64(), "n": pa.int64()}, "key": "id"}
@@ -395,3 +396,33 @@ def test_an_older_record_of_another_partition_never_wins(
 
     table.run(schema=WITH_CITY, key="n")
     assert sorted((row["n"], row["city"]) for row in table.rows().to_pylist()) == [(1, "new"), (3, "new"), (4, "new")]
+
+
+def send_version(lake: Lake, value_format: str, number: int, text_fields: dict[str, int]) -> None:
+    """Send a record whose schema has `n` and these text fields, which are given with their Protobuf numbers."""
+    schema: Any = record("Row", n="long", **dict.fromkeys(text_fields, ("string", "")))
+    if value_format == "protobuf":
+        fields = "".join(f"string {name} = {tag}; " for name, tag in text_fields.items())
+        schema = f'syntax = "proto3"; message Row {{ int64 n = 1; {fields}}}'
+    lake.send(
+        [{"n": number, **dict.fromkeys(text_fields, "Rome")}], value_format=value_format, schema=schema, partition=0
+    )
+
+
+@pytest.mark.parametrize("is_one_run", [False, True])
+@pytest.mark.parametrize("value_format", ["avro", "protobuf"])
+def test_a_renamed_registry_field_stops_the_export(files: Lake, value_format: str, is_one_run: bool) -> None:
+    send_version(files, value_format, 1, {"city": 2})
+    if not is_one_run:
+        files.run(schema=WITH_CITY)
+    send_version(files, value_format, 2, {"town": 2})
+    failure(files.export(schema=WITH_CITY), "lack the field 'city', but have town: .* add its new name")
+    files.run(schema=WITH_CITY | {"town": pa.string()})
+    assert files.rows().sort_by("n").to_pydict() == {"n": [1, 2], "city": ["Rome", None], "town": [None, "Rome"]}
+
+
+def test_adding_or_dropping_a_registry_field_does_not_stop_the_export(files: Lake) -> None:
+    for number, fields in enumerate([{"city": 2}, {"city": 2, "note": 3}, {"note": 3}]):
+        send_version(files, "avro", number, fields)
+        files.run(schema=WITH_CITY)
+    assert files.rows().sort_by("n")["city"].to_pylist() == ["Rome", "Rome", None]
