@@ -123,7 +123,7 @@ def prepare_input(
         record_first = legacy_record_names(spec, name) if is_legacy else []
         sources = spellings(sources, record_columns(table), references_to(name, spec.statements).columns, record_first)
     table = table.select(list(sources.values())).rename_columns(list(sources))
-    if columns is not None or spec.sql is None or is_legacy:
+    if columns is not None or is_legacy:
         table = with_marks(table, [])
 
     # Keep the original strings of the parsed columns, for rejected rows and for `*`.

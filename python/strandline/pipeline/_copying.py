@@ -1,4 +1,4 @@
-"""Makes `*` in a pipeline's SQL copy a record's fields unchanged, along with its key.
+"""Makes a row that passes through a pipeline keep its record's fields unchanged, along with its key.
 
 An input's record columns are marked, so that `*` can omit them. Two kinds of hidden columns travel through `*` with
 each row: the record key, and the original text of each parsed field.
@@ -6,9 +6,11 @@ each row: the record key, and the original text of each parsed field.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -59,6 +61,40 @@ def without_starred(
         for position in reversed(positions[:-1] if name in selected or name in kept else positions):
             result = result.remove_column(position)
     return with_marks(result, marked)
+
+
+def without_passed(result: pa.Table, inputs: list[pa.Table], kept: Collection[str], *, has_key: bool) -> pa.Table:
+    """Treat a function's result like `*` if it has all record columns of an input. Changed columns stay values.
+
+    The columns in `kept` are marked instead of dropped. Unless the output `has_key`, rows keep their record keys.
+    """
+    passed = [table for table in inputs if {*record_columns(table)} <= {*result.column_names}]
+    cells_by_name: dict[str, list[pa.Array]] = {}
+    for table in passed:
+        for name in record_columns(table):
+            cells_by_name.setdefault(name, []).append(table[name])
+    unchanged = {name for name, cells in cells_by_name.items() if _is_among(result[name], cells)}
+
+    for name in () if has_key else sorted(unchanged & {"key", "record:key"})[-1:]:
+        key_type = cells_by_name[name][0].type
+        if key_type in (pa.binary(), pa.large_binary(), pa.string(), pa.large_string()):
+            result = result.append_column(RECORD_KEY, result[name].cast(pa.large_binary()))
+        else:
+            # The bytes of a decoded key are unknown, so it can only stay in the value.
+            unchanged.remove(name)
+    return without_starred(result, unchanged, selected=(), kept=kept)
+
+
+def _is_among(cells: pa.ChunkedArray, originals: list[pa.ChunkedArray]) -> bool:
+    """Return whether a column has the type of the `originals`, in any layout, and no other values."""
+    kind = originals[0].type
+    if cells.type != pa.null() and str(cells.type).removeprefix("large_") != str(kind).removeprefix("large_"):
+        return False
+    with suppress(pa.ArrowException):
+        cells = cells.cast(kind)
+        known = pa.chunked_array([chunk for column in originals for chunk in column.chunks], kind)
+        return bool(cells.equals(known) or pc.all(pc.is_in(cells, known), min_count=0).as_py())
+    return False
 
 
 def with_originals(result: pa.Table) -> pa.Table:

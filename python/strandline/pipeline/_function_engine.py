@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, get_type_hints
 
 import pyarrow as pa
 
+from strandline.pipeline._copying import with_marks
 from strandline.pipeline._frames import to_frame
 
 if TYPE_CHECKING:
@@ -68,6 +69,9 @@ class FunctionEngine:
 
     def run(self, inputs: dict[str, pa.Table]) -> Any:
         """Return the function's result."""
-        frames = {name: to_frame(table, self.frame_kinds.get(name, "pyarrow")) for name, table in inputs.items()}
+        frames = {}
+        for name, table in inputs.items():
+            # A mark that travelled with a selected record column would keep it out of the record value.
+            frames[name] = to_frame(with_marks(table, []), self.frame_kinds.get(name, "pyarrow"))
         positional = [] if self._positional_input is None else [frames.pop(self._positional_input)]
         return self._function(*positional, **frames)

@@ -83,7 +83,17 @@ class Query:
         inputs.update({name: visible(table) for name, table in tables.items()})
         inputs.update(spec.frames)
         results = self._retyping.run(inputs) if grid is None else self._run_on_windows(inputs, call, grid)
-        return {topic: copying.with_originals(table) for topic, table in results.items()}
+        if spec.sql is not None:
+            return {topic: copying.with_originals(table) for topic, table in results.items()}
+
+        for topic, table in results.items():
+            # The schema of a state or an output decides its columns.
+            if topic not in spec.states and spec.schema_of(topic) is None:
+                keys = spec.keys_of(topic)
+                kept = {*keys, spec.timestamp_of(topic) or ""}
+                rows = [inputs[name] for name in spec.rows]
+                results[topic] = copying.without_passed(table, rows, kept, has_key=bool(keys))
+        return results
 
     def _run_on_windows(self, inputs: dict[str, pa.Table], call: Call, grid: Grid) -> dict[str, pa.Table]:
         """Run the query with the columns and the table that describe its windows, and sort the results."""

@@ -4,6 +4,10 @@ import logging
 from collections.abc import Iterator
 from typing import Any
 
+import pandas as pd
+import polars as pl
+import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
 import strandline as sl
@@ -28,7 +32,7 @@ def messages(cluster: sl.Cluster, topic: str) -> list[sl.Message]:
         return list(consumer)
 
 
-def run(cluster: sl.Cluster, query: str, inputs: Any = "orders", **options: Any) -> list[tuple[bytes | None, Any]]:
+def run(cluster: sl.Cluster, query: Any, inputs: Any = "orders", **options: Any) -> list[tuple[bytes | None, Any]]:
     cluster.pipeline("p", query, inputs=inputs, output="out", **options).run(until="end")
     return [(message.key, message.json()) for message in messages(cluster, "out")]
 
@@ -137,3 +141,33 @@ def test_sql_uses_the_zone_of_its_input(cluster: sl.Cluster) -> None:
     inputs = {"e": sl.rows("local", zone="America/New_York")}
     rows = run(cluster, "SELECT hour(t) AS hour, t::DATE AS day FROM e", inputs)
     assert rows == [(None, {"hour": 21, "day": "2013-03-08"})]
+
+
+def arrow_filter(orders: pa.Table) -> pa.Table:
+    return orders.filter(pc.greater(orders["amount"], 100))
+
+
+def polars_filter(orders: pl.DataFrame) -> pl.DataFrame:
+    return orders.filter(pl.col("amount") > 100)
+
+
+def pandas_filter(orders: pd.DataFrame) -> pd.DataFrame:
+    return orders[orders["amount"] > 100]
+
+
+@pytest.mark.parametrize("options", [{}, {"key": "key"}])
+@pytest.mark.parametrize("function", [arrow_filter, polars_filter, pandas_filter])
+def test_a_function_that_filters_changes_nothing(cluster: sl.Cluster, function: Any, options: Any) -> None:
+    assert run(cluster, function, **options) == [(b'{"shop": 2}', LATE)]
+
+
+def test_a_function_writes_the_record_columns_that_it_selects(cluster: sl.Cluster) -> None:
+    rows = run(cluster, lambda orders: arrow_filter(orders).select(["offset", "amount"]))
+    assert rows == [(None, {"offset": 1, "amount": 250})]
+
+
+def test_a_function_writes_the_record_columns_that_it_changes(cluster: sl.Cluster) -> None:
+    def shift(orders: pl.DataFrame) -> pl.DataFrame:
+        return polars_filter(orders).with_columns(offset=pl.col("offset") + 10)
+
+    assert run(cluster, shift) == [(b'{"shop": 2}', LATE | {"offset": 11})]
