@@ -300,13 +300,13 @@ class BaseRunner[StatusT: JobStatus](ABC):
             self._logged_kinds.add(kind)
             LOG.log(level, "%s %s", self.title, message)
 
-    def warn_of_failover(self, topic: str, lasting_effect: str = "") -> None:
-        """Warn, once per run, that the checkpoint predates a failover. `lasting_effect` is appended to the warning."""
+    def warn_of_failover(self, topic: str) -> None:
+        """Warn, once per run, that the checkpoint predates a failover."""
         if "failover" not in self._logged_kinds:
             self._logged_kinds.add("failover")
             message = f"{self.title} continues after a failover of topic {topic}"
             effect = "results from the seconds before the failover may be missing or duplicated"
-            warnings.warn(f"{message}, so {effect}{lasting_effect}", stacklevel=1)
+            warnings.warn(f"{message}, so {effect}", stacklevel=1)
 
     def show_wait(self, reason: str) -> None:
         """Enter or stay in the state `waiting`, until `report(waits_for=None)`. Short waits are normal at startup."""

@@ -86,12 +86,12 @@ class Changelog:
 
         self._check_retained_rows(saved, first)
         rows.clock = saved["clock"]
-        is_rolled_back = bool(writer.spec.states) and self.lineage.has_failed_over(saved["id"])
+        is_rolled_back = writer.spec.has_stored_rows and self.lineage.has_failed_over(saved["id"])
         valid_end = min(end, saved["end"]) if is_rolled_back and saved.get("end") is not None else end
         for changes in self._read_changes(self.first_offset, valid_end):
             rows.restore(changes)
         if valid_end < end:
-            self._undo_changes(valid_end, end)
+            self._undo_changes(valid_end, end, is_complete=len(rows) == saved.get("rows"))
         if self._saved["end"] is None:
             # The checkpoint is from a release that did not save this offset.
             self._saved["end"] = self._end_of_last_change(end)
@@ -124,8 +124,11 @@ class Changelog:
             self.writer.pause(0)
             yield as_table(batch).cast(rows.schema.append(pa.field(DELETED, pa.bool_())))
 
-    def _undo_changes(self, start: int, end: int) -> None:
-        """Make the next commit revert the changes that a mirror has copied beyond the checkpoint."""
+    def _undo_changes(self, start: int, end: int, *, is_complete: bool) -> None:
+        """Make the next commit revert the changes that a mirror has copied beyond the checkpoint.
+
+        `is_complete` means that as many rows were restored as the checkpoint counted, so compaction has removed none.
+        """
         deletes_keys = False
         for changes in self._read_changes(start, end):
             restored = self.rows.get(changes[KEY])
@@ -136,7 +139,7 @@ class Changelog:
             self.rows.put(pa.concat_tables([deletions, upserts]))
 
         # A key without an earlier record is new, unless compaction has removed that record.
-        if deletes_keys and self._has_gaps(start):
+        if deletes_keys and not is_complete and self._has_gaps(start):
             problem = f"compaction may have removed rows of topic {self.topic.name} that it needs after a failover"
             raise self.writer.spec.needs_reset(problem)
 
@@ -153,6 +156,7 @@ class Changelog:
             "first": self.first_offset,
             "key": self.key_description,
             "clock": self.rows.clock,
+            "rows": len(self.rows),
         }
         return self._saved
 

@@ -18,17 +18,15 @@ if TYPE_CHECKING:
     from strandline.pipeline._specs import Spec
     from strandline.pipeline._writer import PipelineState
 
-_WRONG_PREVIOUS_ROWS = ". The next results of each key may also use the wrong previous rows, unless you call reset()"
-
 
 def consistent_checkpoint(client: Connected, spec: Spec, state: PipelineState) -> PipelineState:
     """Return the newest checkpoint whose input records and state changes have all survived a failover.
 
     A mirror may copy the inputs, the checkpoints and the changelogs up to different micro-batches. Rewinding only the
-    offsets would leave an `sl.state` with records that it lacks or counts twice. Without a failover, `state` is
-    returned.
+    offsets would leave an `sl.state` or the previous rows with records that they lack or count twice. Without a
+    failover, `state` is returned.
     """
-    if not spec.states or "windows" not in state:
+    if not spec.has_stored_rows or "windows" not in state:
         return state
 
     inputs = [state["inputs"][name] for name in state["windows"]["lanes"]]
@@ -47,7 +45,7 @@ def consistent_checkpoint(client: Connected, spec: Spec, state: PipelineState) -
             break
         if _has_its_inputs(checkpoint, lineages) and _has_its_changes(client, checkpoint):
             return cast("PipelineState", checkpoint)
-    raise spec.needs_reset("none of its checkpoints matches its inputs and its sl.state rows after a failover")
+    raise spec.needs_reset("none of its checkpoints matches its inputs and its stored rows after a failover")
 
 
 def _has_its_inputs(checkpoint: PipelineState, lineages: dict[str, Lineage]) -> bool:
@@ -83,7 +81,6 @@ def rewind(context: PipelineContext, state: PipelineState) -> None:
         return
 
     client = context.client
-    spec = context.spec
     for name, saved_partitions in state["windows"]["lanes"].items():
         saved = state["inputs"][name]
         if not exists(client, saved["topic"]):
@@ -93,8 +90,7 @@ def rewind(context: PipelineContext, state: PipelineState) -> None:
         if not lineage.continues(saved["id"]) or not lineage.has_failed_over(saved["id"]):
             continue
 
-        has_unchecked_rows = bool(spec.previous_inputs) and not spec.states
-        context.warn_of_failover(saved["topic"], _WRONG_PREVIOUS_ROWS if has_unchecked_rows else "")
+        context.warn_of_failover(saved["topic"])
         for partition, saved_partition in saved_partitions.items():
             _rewind_partition(saved_partition, partial(lineage.rewound, saved["id"], int(partition)))
 

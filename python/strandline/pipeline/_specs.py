@@ -266,6 +266,11 @@ class Spec:
         return {name: rows for name, rows in self.rows.items() if rows.previous}
 
     @property
+    def has_stored_rows(self) -> bool:
+        """Whether the query receives `state` rows or previous rows, which must match the offsets that were read."""
+        return bool(self.states or self.previous_inputs)
+
+    @property
     def marks_previous_rows(self) -> bool:
         """Whether those inputs get the column `IS_PREVIOUS`. SQL gets it only by naming it."""
         return bool(self.previous_inputs) and (self.sql is None or IS_PREVIOUS in self.sql.words)

@@ -68,3 +68,26 @@ def test_checkpoint_without_changelog_ends_needs_one_run_before_a_failover(has_r
         else:
             with pytest.raises(sl.PipelineError, match=r"none of its checkpoints matches.*call reset"):
                 add(new, ada=2)
+
+
+def tick(cluster: sl.Cluster, *times: int) -> None:
+    with cluster.producer() as producer:
+        producer.send_table("orders", [{"ts": time} for time in times])
+    query = "SELECT ts, lag(ts) OVER (ORDER BY ts) AS earlier FROM totals QUALIFY NOT is_previous"
+    inputs = {"totals": sl.rows("orders", time="ts", previous=1)}
+    cluster.pipeline("p", query, inputs=inputs, output="out").run(until="end")
+
+
+@pytest.mark.parametrize("copied_further", [("p-state",), ("p-state-totals",), ("orders", "p-state")], ids=str)
+def test_previous_rows_come_from_the_surviving_input(copied_further: tuple[str, ...]) -> None:
+    with sl.Cluster() as old, sl.Cluster() as new:
+        tick(old, 1, 2)
+        new.mirror(old).run(until="latest")
+        tick(old, 3)
+        new.mirror(old, topics=list(copied_further)).run(until="latest")
+        new.mirror(old).failover()
+
+        with pytest.warns(UserWarning, match="continues after a failover"):
+            tick(new, 4)
+        expected = 3 if "orders" in copied_further else 2
+        assert new.sql("SELECT earlier FROM out WHERE ts = 4").fetchall() == [(expected,)]
