@@ -207,17 +207,20 @@ class SinkTarget(TopicTarget):
         return set(self._table.writable).intersection(batch.undeclared_fields) - named_columns
 
     def _read_and_name(self, ranges: Ranges, named_columns: set[str]) -> Batch:
-        """Read records as rows, after adding the columns that the first record of a partition names.
+        """Read records as rows, after adding the columns that they name to `named_columns`.
 
-        The micro-batch ends before any later record that names a new column. Otherwise, the earlier rows would write
-        null to that column instead of leaving its value or default.
+        The micro-batch ends before a record that names a new column, if the earlier rows would otherwise write null to
+        that column instead of leaving its value or default.
         """
-        if self.runner.spec.columns is not None:
+        spec = self.runner.spec
+        if spec.columns is not None:
             return self._read(ranges, ())
 
-        while self._new_columns(batch := self._read(ranges, named_columns), named_columns):
+        while new_columns := self._new_columns(batch := self._read(ranges, named_columns), named_columns):
             covered = {partition: (ranges[partition][0], end) for partition, end in batch.ends.items()}
-            if first_columns := self._new_columns(self._read(_part(covered, 0, 1), named_columns), named_columns):
+            if not spec.key and new_columns.isdisjoint(self._table.with_defaults):
+                named_columns |= new_columns
+            elif first_columns := self._new_columns(self._read(_part(covered, 0, 1), named_columns), named_columns):
                 named_columns |= first_columns
             else:
                 ranges = _part(covered, 0, self._count_before_new_column(covered, named_columns))

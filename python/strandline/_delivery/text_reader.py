@@ -37,6 +37,8 @@ class TableColumns(NamedTuple):
     sql_name: str
     writable: list[str]
     generated: list[str]
+    # The columns that may get a value other than null if an insert omits them.
+    with_defaults: list[str]
     # Converts text to what the database accepts, and flags the rows for which that is impossible.
     convert: Callable[[pa.Table], pa.Table]
     quote: Callable[[str], str] = quoted

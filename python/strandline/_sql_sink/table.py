@@ -87,6 +87,12 @@ class Table:
         self.generated = [self._unescaped(column["name"]) for column in columns if column.get("computed")]
         writable = [column for column in columns if not column.get("computed")]
         self.types = {self._unescaped(column["name"]): column["type"] for column in writable}
+        # A NOT NULL column can have an implicit default, such as the next number of a sequence.
+        self.with_defaults = [
+            self._unescaped(column["name"])
+            for column in writable
+            if column.get("default") is not None or not column["nullable"]
+        ]
         self._has_other_unique_keys = False
         if key and self.types.keys() >= set(key):
             self._check_key(inspector, spec)

@@ -126,7 +126,8 @@ class SqlTarget(SinkTarget):
 
         spec.check_writable(table.types)
         quoted = partial(quote, self._db.dialect)
-        return TableColumns(self._name.quoted(self._db), list(table.types), table.generated, lambda rows: rows, quoted)
+        name = self._name.quoted(self._db)
+        return TableColumns(name, list(table.types), table.generated, table.with_defaults, lambda rows: rows, quoted)
 
     def write(self, batch: Batch, checkpoint: Checkpoint) -> None:
         """Save the checkpoint, the rows and the rejected records in one transaction."""

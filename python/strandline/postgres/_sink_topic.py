@@ -105,7 +105,8 @@ class PostgresTarget(SinkTarget):
         self._target = target
         generated = [column.name for column in target.columns if column.is_generated]
         writable = [column.name for column in target.written]
-        return TableColumns(quoted(target.schema, target.name), writable, generated, self._convert)
+        with_defaults = [column.name for column in target.written if column.has_default]
+        return TableColumns(quoted(target.schema, target.name), writable, generated, with_defaults, self._convert)
 
     def _convert(self, rows: pa.Table) -> pa.Table:
         for column in self._target.written:

@@ -40,7 +40,8 @@ WITH RECURSIVE typed AS (
 SELECT attname, type::bigint,
     format_type(CASE type WHEN 1114 THEN 1184 ELSE type END, modifier)
         || CASE attcollation WHEN 0 THEN '' ELSE ' COLLATE ' || attcollation::regcollation END,
-    typcategory = 'A', attgenerated <> '', attidentity = 'a', attnum, attnotnull, format_type(type, modifier)
+    typcategory = 'A', attgenerated <> '', attidentity = 'a', attnum, attnotnull, format_type(type, modifier),
+    atthasdef OR attidentity <> '' OR (SELECT typdefault IS NOT NULL FROM pg_type WHERE oid = atttypid)
 FROM typed JOIN pg_attribute USING (attnum) JOIN pg_type t ON t.oid = type AND typtype <> 'd'
 WHERE attrelid = $1::oid AND NOT attisdropped ORDER BY attnum"""
 _UNIQUE = """
@@ -62,6 +63,7 @@ class Column(NamedTuple):
     number: int
     is_required: bool
     type_name: str
+    has_default: bool
 
 
 @dataclass(frozen=True)
