@@ -109,8 +109,9 @@ def benchmark_pages() -> str:
         (r"idles in (\S+) MiB", r"Idle resident memory \(MiB\) \|[^|]+"),
         (r"silent leader in (\S+) s", r"Unplugged \| Strandline "),
         (r"reads a topic \[\S+ to (\S+) times", r"Read 100 B records into Arrow \|[^|]+\|[^|]+"),
+        (r"in (\S+) times Parquet's", r"`to_polars\(\)`, cached (?:\|[^|]+){4}"),
     ],
-    ids=["startup", "memory", "unplugged", "arrow"],
+    ids=["startup", "memory", "unplugged", "arrow", "cache"],
 )
 def test_figure_in_readme_prose_matches_the_benchmark_pages(claim: str, row: str) -> None:
     """`make bench` updates README's table, but not the rounded figures in its prose."""
