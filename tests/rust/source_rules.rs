@@ -91,6 +91,7 @@ const UNSAFE: &[&str] = &[
     "src/broker/broker/tiered/cache/chunk_files.rs",
     "src/broker/bucket/fs.rs",
     "src/broker/bucket/tests/small_disk.rs",
+    "src/broker/log/column_cache/access.rs",
     "src/broker/log/fs",
     "src/broker/log/segment.rs",
     "src/broker/log/tests/windows.rs",
