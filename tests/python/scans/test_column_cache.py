@@ -355,7 +355,7 @@ def test_topic_and_doctor_show_the_size(cluster: sl.Cluster) -> None:
     assert "cached" not in repr(cluster.topic("orders"))
     fill(cluster)
 
-    [shown] = re.findall(r"and ([\d.]+ MB) of cached columns", repr(cluster.topic("orders")))
-    assert float(shown.split()[0]) == pytest.approx(size(cluster.data_dir) / 1e6, abs=0.1)
+    [shown] = re.findall(r"and ([\d.]+ kB) of cached columns", repr(cluster.topic("orders")))
+    assert float(shown.split()[0]) == pytest.approx(size(cluster.data_dir) / 1000, abs=0.1)
     [finding] = [finding for finding in cluster.doctor().findings if finding.code == "column-cache"]
     assert shown in finding.text

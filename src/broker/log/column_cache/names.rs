@@ -13,7 +13,7 @@ use strandline_common::ids::Offset;
 
 use crate::ownership::is_number;
 
-const SUFFIX: &str = ".index.part.deleted";
+pub(crate) const SUFFIX: &str = ".index.part.deleted";
 /// The largest number of offsets that a name can express.
 pub(super) const MAX_OFFSETS: Offset = 99_999_999;
 

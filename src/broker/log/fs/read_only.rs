@@ -1,7 +1,7 @@
 //! A file system wrapper that rejects all writes.
 //!
-//! Only segment files are memory-mapped. Mapping any other file copies it, because a broker might truncate the file
-//! while it is in use. For example, Apache Kafka shrinks its indexes when it closes them.
+//! Only segments and cached columns are memory-mapped. Mapping any other file copies it, because a broker might truncate
+//! the file while it is in use. For example, Apache Kafka shrinks its indexes when it closes them.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -47,7 +47,8 @@ impl FileSystem for ReadOnlyFs {
             return read_only_error("writing to", path);
         }
         let name = path.as_os_str().as_encoded_bytes();
-        let is_mapped = name.ends_with(b".log") || name.ends_with(b".log.swap");
+        let is_mapped =
+            [".log", ".log.swap", crate::column_cache::names::SUFFIX].iter().any(|end| name.ends_with(end.as_bytes()));
         let file = Arc::new(ReadOnlyFile { file: self.inner.open(path, mode)?, path: path.to_owned(), is_mapped });
         Ok(match self.patches.get(path) {
             Some(patches) => Arc::new(PatchedFile { file, patches: patches.clone() }),
