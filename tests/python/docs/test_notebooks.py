@@ -55,6 +55,8 @@ def tour_outputs() -> list[object]:
         (flights.height, ranges_of(flights["partition"].to_list())),
         flights.select(columns).head(3),
         delays.head(5),
+        f"Topic 'flights': 4 partitions, {flights.height:,} records, SIZE and SIZE of cached columns, "
+        "replication 1, in sync",
         day.height,
         flights.filter(pl.col("partition") == 0, pl.col("offset") < 1000)["dep_delay"].max(),
         Counter(flights["origin"]).most_common(),

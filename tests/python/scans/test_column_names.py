@@ -172,10 +172,14 @@ def test_a_window_uses_the_field_by_default(cluster: sl.Cluster, columns: list[s
 
 def test_a_function_receives_the_field_under_its_name(cluster: sl.Cluster) -> None:
     def received(columns: Any) -> Any:
+        inputs = []
+
         def copy(events: pa.Table) -> pa.Table:
+            inputs.append(events)
             return events
 
-        return cluster.pipeline("p", copy, inputs=sl.rows("events", columns=columns)).preview().to_pydict()
+        cluster.pipeline("p", copy, inputs=sl.rows("events", columns=columns)).preview()
+        return max(inputs, key=len).to_pydict()
 
     assert received(None)["offset"] == [10, 20]
     assert received(None)["record:offset"] == [0, 1]

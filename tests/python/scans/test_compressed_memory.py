@@ -72,6 +72,9 @@ def test_buffered_batches_are_released_well_before_memory_limit(monkeypatch: pyt
         def __iter__(self) -> Reader:
             return self
 
+        def mark_as_preparatory(self) -> None:
+            pass
+
         def __next__(self) -> pa.RecordBatch:
             done, total = self.progress
             if done == total:

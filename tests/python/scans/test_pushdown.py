@@ -103,9 +103,9 @@ with cluster.producer() as producer:
 scan = cluster.topic("events").scan(value_format="json", schema={"n": pa.int64()})
 complete, is_reading = reading.complete, threading.Event()
 
-def endless(scan, views):
+def endless(scan, views, **options):
     while True:
-        yield from complete(scan, views)
+        yield from complete(scan, views, **options)
         if interrupts and not is_reading.is_set():
             os.kill(os.getpid(), signal.SIGINT)
         is_reading.set()

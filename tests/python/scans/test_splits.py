@@ -147,12 +147,12 @@ def test_pickle_contains_client_options_but_no_rows(flights: sl.Topic, cluster: 
 
 
 def test_scan_pickled_by_another_version_is_rejected(flights: sl.Topic) -> None:
-    restore, (state,) = flights.scan().__reduce__()
+    restore, (pickled,) = flights.scan().__reduce__()
     with pytest.raises(ValueError, match="pickled by another version of strandline"):
-        restore({**state, "format": 99})
-    del state["ranges"]
+        restore(type(pickled)({**pickled.state, "format": 99}))
+    del pickled.state["ranges"]
     with pytest.raises(ValueError, match="this is not a pickled scan: ranges is missing"):
-        restore(state)
+        restore(pickled)
 
 
 def test_copy_and_deepcopy_return_the_same_scan(flights: sl.Topic) -> None:
