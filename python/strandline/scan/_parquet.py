@@ -70,7 +70,8 @@ def _row_groups(batches: Iterable[NativeBatch]) -> Iterator[pa.Table]:
     for batch in map(pa.record_batch, batches):
         tables.append(for_parquet(pa.Table.from_batches([batch])))
         rows += batch.num_rows
-        size += batch.get_total_buffer_size()
+        # A batch may be a slice of larger buffers, which `nbytes` does not count in full.
+        size += tables[-1].nbytes
         if rows >= _GROUP_ROWS or size >= _GROUP_BYTES:
             yield pa.concat_tables(tables)
             tables = []

@@ -48,6 +48,8 @@ def test_capped_offset_drops_metadata_unless_it_is_a_job_tag(
         timestamp = send(cluster)
         send(cluster)
         cluster.admin().alter_offsets("readers", {("input", 0): committed})
+        # Offsets that were all committed at the instant of the snapshot count as a copy without history.
+        cluster.clock.advance(1)
 
         with restore(cluster, tmp_path, timestamp, is_fetched) as restored:
             assert list(restored.admin().committed_offsets("readers").values()) == [CommittedOffset(1, expected)]

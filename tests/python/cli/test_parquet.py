@@ -167,7 +167,7 @@ def test_wide_rows_are_combined_into_large_row_groups(
     table = pa.table({"n": range(700), "text": ["x" * 10_000] * 700})
     with cluster.producer() as producer:
         producer.send_table(topic, table)
-    scan = topic.scan(value_format="json", columns=table.column_names)
+    scan = topic.scan(value_format="json", columns=table.column_names, batch_rows=200)
     assert len(list(scan.to_batches())) > 2
 
     path = tmp_path / "t.parquet"
