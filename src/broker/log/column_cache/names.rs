@@ -25,7 +25,7 @@ pub(crate) struct ChunkFileName {
 }
 
 impl ChunkFileName {
-    /// Returns `None` unless `name` is that of a complete file.
+    /// Returns `None` unless `name` names a complete file.
     pub(crate) fn parse(name: &str) -> Option<ChunkFileName> {
         let (start, rest) = name.strip_suffix(SUFFIX)?.split_once('-')?;
         if start.len() != 20 || rest.len() != 10 || !is_number(start) || !is_number(rest) {

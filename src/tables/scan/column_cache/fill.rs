@@ -1,4 +1,4 @@
-//! Decodes the records of a chunk, and stores the columns that it lacks.
+//! Decodes the records of a chunk, and stores its missing columns.
 //!
 //! A fill first tries every field that the reader knows of, so that later queries find their columns. If any of those
 //! causes an error or a warning, it tries only the reader's own columns. Each attempt is recorded, and never repeated.
