@@ -122,12 +122,12 @@ struct CachedRecordCounts {
 }
 
 impl CachedRecordCounts {
-    /// Counts the next fetched chunk of the range that starts at `start`.
-    fn add(&mut self, chunk: &FetchedChunk, start: Offset) -> Result<(), BatchError> {
+    /// Counts the next fetched chunk. Its first batch may repeat records that were counted in an excerpt.
+    fn add(&mut self, chunk: &FetchedChunk) -> Result<(), BatchError> {
         for batch in batches(&chunk.batches) {
             let batch = batch?;
             if batch.next_offset() > self.next_offset {
-                self.counter.add(&batch, start)?;
+                self.counter.add(&batch, self.next_offset)?;
                 self.bytes += batch.size_in_bytes();
                 self.batch_offsets += batch.next_offset().abs_diff(batch.base_offset());
             }
@@ -326,10 +326,9 @@ impl<'a> LeaderCounter<'a> {
         let mut scheduler = FetchScheduler::new(self.network.clone(), unread, self.options);
         while let Ok(Some((index, chunk))) = scheduler.next().await {
             let range = &mut ranges[index];
-            let (_, _, range_start) = range.key;
             if !range.has_failed
                 && let Ok(chunk) = chunk
-                && range.counts.add(&chunk, range_start).is_ok()
+                && range.counts.add(&chunk).is_ok()
             {
                 bytes += chunk.batches.len();
                 range.fetched_bytes += chunk.batches.len();
@@ -434,6 +433,22 @@ mod tests {
     use strandline_record::{BatchBuilder, BatchOptions, BatchProducerFields};
 
     use super::*;
+
+    #[test]
+    fn a_batch_that_follows_its_excerpt_counts_once() {
+        let chunk_of = |next_offset| {
+            let mut builder = BatchBuilder::new(BatchOptions::default());
+            for _ in 0..next_offset {
+                builder.append(0, None, Some(b"v"), std::iter::empty());
+            }
+            FetchedChunk { batches: builder.build().unwrap(), next_offset, ..FetchedChunk::default() }
+        };
+
+        let mut counts = CachedRecordCounts::default();
+        counts.add(&chunk_of(3)).unwrap();
+        counts.add(&chunk_of(10)).unwrap();
+        assert_eq!(counts.counter.total(), 10);
+    }
 
     #[test]
     fn markers_and_aborted_records_do_not_count() {
