@@ -116,11 +116,15 @@ class ScanDataset(ds.Dataset):  # type: ignore[misc]  # pyarrow has no type stub
         """Return the result's schema, and a lazy iterator over its batches."""
         scan = self._scan_with_pushdown(columns, filter)
         scanner_options = {name: value for name, value in options.items() if value is not None}
+        needs_scanner = filter is not None or columns is not None or bool(scanner_options)
         scanner_options |= {"columns": columns, "filter": filter, "use_threads": False}
         schema = ds.dataset(reading.schema(scan).empty_table()).scanner(**scanner_options).projected_schema
 
         def batches() -> Iterator[pa.RecordBatch]:
             for batch in map(pa.record_batch, reading.complete(scan, views=False)):
+                if not needs_scanner:
+                    yield batch
+                    continue
                 matching = ds.dataset(batch).to_table(**scanner_options).to_batches()
                 # Yield an empty batch if no row matches, so that the consumer can stop after any input batch.
                 yield from matching or [pa.RecordBatch.from_pylist([], schema)]
