@@ -238,6 +238,7 @@ def start_strandline(
     settings: dict[str, str] | None = None,
     *,
     data_dir: Path | None = None,
+    binary: Path | None = None,
     seconds: float = 60,
     more_listeners: Sequence[str] = (),
 ) -> Broker:
@@ -247,7 +248,7 @@ def start_strandline(
     """
     directory.mkdir(parents=True, exist_ok=True)
     data_dir, log = data_dir or directory / "data", directory / "strandline.log"
-    command = [str(strandline_binary()), "serve", "--data-dir", str(data_dir)]
+    command = [str(binary or strandline_binary()), "serve", "--data-dir", str(data_dir)]
     if more_listeners:
         command += ["--override", f"listeners={','.join(['PLAINTEXT://127.0.0.1:0', *more_listeners])}"]
     else:

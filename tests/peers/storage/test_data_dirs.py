@@ -15,7 +15,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
 
 import strandline as sl
-from support.brokers import Broker, start_kafka, start_strandline
+from support.brokers import Broker, released_binary, start_kafka, start_strandline
 from support.compare import Transcript, difference
 from support.scans import CODECS, FIRST, OPEN, produce, transact
 from support.tools import Tools
@@ -192,6 +192,44 @@ def test_kafka_restarts_on_a_data_dir_written_by_our_broker(tmp_path: Path) -> N
     assert add(start_strandline(tmp_path, data_dir=kafka.data_dir), "2") == [b"1", b"2"]
     assert add(start_kafka(tmp_path / "kafka"), "3") == [b"1", b"2", b"3"]
     assert add(start_strandline(tmp_path, data_dir=kafka.data_dir), "4") == [b"1", b"2", b"3", b"4"]
+
+
+@pytest.mark.peer
+@pytest.mark.parametrize("peer", ["kafka", "previous release"])
+def test_other_brokers_ignore_the_column_cache(peer: str, tmp_path: Path) -> None:
+    def start() -> Broker:
+        return start_kafka(tmp_path) if peer == "kafka" else start_strandline(tmp_path, binary=released_binary())
+
+    def notes(source: sl.Cluster | sl.Client) -> list[str]:
+        return source.topic("orders").to_pyarrow(value_format="json")["note"].to_pylist()
+
+    def send(source: sl.Cluster | sl.Client, values: list[str]) -> None:
+        with source.producer() as producer:
+            for value in values:
+                producer.send("orders", {"note": value})
+
+    broker = start()
+    create(broker.bootstrap, "orders")
+    broker.stop()
+
+    written = [f"{number:01000}" for number in range(1_000)]
+    with sl.Cluster(broker.data_dir) as cluster:
+        send(cluster, written)
+        assert notes(cluster) == notes(cluster) == written
+    assert list(broker.data_dir.glob("orders-0/*.index.part.deleted"))
+
+    broker = start()
+    try:
+        with sl.connect(broker.bootstrap) as client:
+            send(client, ["last"])
+            assert notes(client) == [*written, "last"]
+    finally:
+        broker.stop()
+    # The other broker may delete or compact the records, so it must not keep their cached copies.
+    assert not list(broker.data_dir.glob("orders-0/*.index.part.deleted"))
+
+    with sl.Cluster(broker.data_dir) as cluster:
+        assert notes(cluster) == [*written, "last"]
 
 
 def test_only_topics_from_kafka_keep_its_default_retention(kept: Kept, tmp_path: Path) -> None:
