@@ -93,7 +93,7 @@ impl ChunkFill {
     ) -> Option<ChunkFill> {
         let cache = log.cached_chunks();
         let chunk = OpenChunk::new(cache.clone(), range.start..range.end, wanted)?;
-        let has_work = lacking_decoded_keys(&chunk, wanted).is_some() || !value_attempts(&chunk, wanted).is_empty();
+        let has_work = missing_decoded_keys(&chunk, wanted).is_some() || !value_attempts(&chunk, wanted).is_empty();
         if !has_work || !chunk.files.accepts_file() || !cache.has_room() {
             return None;
         }
@@ -112,12 +112,12 @@ impl ChunkFill {
         // The reader decodes the records again after any failure, and reports it then.
         let note_failure = |error: ScanError| tracing::debug!(%error, "could not decode columns for the cache");
 
-        if let Some(key) = lacking_decoded_keys(&self.chunk, wanted) {
+        if let Some(key) = missing_decoded_keys(&self.chunk, wanted) {
             file.add_fact(Column::Attempted(&[key]).key());
             self.add_decoded_keys(&mut file, wanted, key).unwrap_or_else(note_failure);
         }
         for attempt in value_attempts(&self.chunk, wanted) {
-            if wanted.value_keys.iter().any(|key| self.lacks(&file, *key)) {
+            if wanted.value_keys.iter().any(|key| self.is_missing(&file, *key)) {
                 file.add_fact(attempt.key);
                 self.add_values(&mut file, wanted, &attempt).unwrap_or_else(note_failure);
             }
@@ -125,7 +125,7 @@ impl ChunkFill {
         self.chunk.store(file)
     }
 
-    fn lacks(&self, file: &NewFile, key: ColumnKey) -> bool {
+    fn is_missing(&self, file: &NewFile, key: ColumnKey) -> bool {
         !self.chunk.contains(key) && !file.contains(key)
     }
 
@@ -166,7 +166,7 @@ impl ChunkFill {
         let keys = keys.chain(attempt.fields.iter().map(|index| wanted.field_key(*index)));
         let mut arrays = keys.zip(rows.batch.columns()).chain([(Column::RecordSizes.key(), &sizes)]);
         arrays.try_for_each(|(key, array)| -> Result<(), ArrowError> {
-            if self.lacks(file, key) { file.add_array(key, array) } else { Ok(()) }
+            if self.is_missing(file, key) { file.add_array(key, array) } else { Ok(()) }
         })?;
 
         attempt.facts(wanted, &rows).into_iter().for_each(|key| file.add_fact(key));
@@ -224,7 +224,7 @@ impl ValueAttempt {
 }
 
 /// Returns the key of the reader's key column, if that must still be decoded.
-fn lacking_decoded_keys(chunk: &OpenChunk, wanted: &WantedColumns) -> Option<ColumnKey> {
+fn missing_decoded_keys(chunk: &OpenChunk, wanted: &WantedColumns) -> Option<ColumnKey> {
     wanted.decoded_keys.filter(|key| !chunk.contains(Column::Attempted(&[*key]).key()))
 }
 
