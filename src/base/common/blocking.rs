@@ -3,6 +3,7 @@
 //! A runtime has few threads. If they all block on an fsync, or on a lock that is held during an fsync, then timers,
 //! signals and controller heartbeats stall too, and a slow disk looks like a dead node.
 
+use std::cell::Cell;
 use std::num::NonZero;
 use std::thread::available_parallelism;
 use std::time::Duration;
@@ -12,6 +13,11 @@ use tokio::runtime::{Builder, Handle, RuntimeFlavor};
 
 /// A lock that is held for longer than this is probably held during a sync.
 const BRIEF_LOCK_WAIT: Duration = Duration::from_millis(2);
+
+thread_local! {
+    /// Whether this thread is inside [`without_handoff`].
+    static KEEPS_TASKS: Cell<bool> = const { Cell::new(false) };
+}
 
 /// Returns a builder for a runtime that hosts brokers. It has one worker per core and a spare one, unless
 /// `TOKIO_WORKER_THREADS` sets the number.
@@ -31,9 +37,24 @@ pub fn runtime_builder() -> Builder {
 /// tasks.
 pub fn in_place<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
-        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        Ok(RuntimeFlavor::MultiThread) if !KEEPS_TASKS.get() => tokio::task::block_in_place(work),
         _ => work(),
     }
+}
+
+/// Runs `work` with [`in_place`] disabled, for I/O that takes about as long as a handoff to another thread. The caller
+/// must keep the runtime responsive in case `work` stalls.
+pub fn without_handoff<T>(work: impl FnOnce() -> T) -> T {
+    struct RestoreOnDrop(bool);
+
+    impl Drop for RestoreOnDrop {
+        fn drop(&mut self) {
+            KEEPS_TASKS.set(self.0);
+        }
+    }
+
+    let _restore = RestoreOnDrop(KEEPS_TASKS.replace(true));
+    work()
 }
 
 /// A mutex that may be held across blocking disk I/O.

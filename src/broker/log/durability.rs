@@ -26,9 +26,9 @@ use super::log::Log;
 use super::partition_metadata;
 use super::segment::{self, Segment};
 
-/// The most bytes of one log that a round copies into the journal. On a volume with 125 MB/s and 3,000 IOPS, writing
-/// this much twice takes as long as the three operations of a segment's sync.
-const MAX_JOURNALED_BYTES: u64 = 64 << 10;
+/// The most bytes of one log that a round copies into the journal. On a volume with 125 MB/s and a latency of 1 ms,
+/// writing this much twice takes as long as the two further round trips of a segment's sync.
+pub const MAX_JOURNALED_BYTES: usize = 256 << 10;
 /// Earlier releases only remove files whose names they know, so a key's file is named like a removed segment.
 const KEY_SUFFIX: &str = ".log.part.deleted";
 
@@ -123,9 +123,9 @@ impl Log {
         self.stored_end < self.log_end && !self.has_failed && !self.is_closed
     }
 
-    /// Returns whether the unstored records are suitable for the journal.
-    pub fn fits_journal(&self) -> bool {
-        self.journal_tail().is_some()
+    /// Returns the size of the unstored records, or `None` if the journal cannot store them.
+    pub fn journal_bytes(&self) -> Option<usize> {
+        self.journal_tail().map(|tail| tail.len)
     }
 
     pub(super) fn journal_tail(&self) -> Option<JournalTail<'_>> {
@@ -138,7 +138,7 @@ impl Log {
 
         let len = segment.size() - position;
         let target = JournalTarget { dir_name: dir_name.as_str(), key: *key, base_offset, position: position as u32 };
-        (len <= MAX_JOURNALED_BYTES).then(|| JournalTail {
+        (len <= MAX_JOURNALED_BYTES as u64).then(|| JournalTail {
             segment,
             target,
             len: len as usize,

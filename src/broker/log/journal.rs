@@ -296,6 +296,11 @@ impl JournalRound<'_> {
         RoundEntry::Added(tail.records)
     }
 
+    /// Returns the size of the round so far, in bytes.
+    pub fn size(&self) -> usize {
+        self.writer.buffer.len()
+    }
+
     /// Writes and syncs the round.
     ///
     /// # Errors

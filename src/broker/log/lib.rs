@@ -99,7 +99,7 @@ pub use compact::{CleanedSegments, CompactionJob, CompactionReport, SegmentRewri
 pub use config::{LogConfig, TieringConfig};
 pub use damage::CorruptSegmentRange;
 pub use dir::{LogDir, LogPendingDeletion};
-pub use durability::{SegmentSyncJob, StoredRecords};
+pub use durability::{MAX_JOURNALED_BYTES, SegmentSyncJob, StoredRecords};
 pub use error::{AppendError, ReadError, RecordValidationError, RecoveryReport, StorageError};
 pub use fs::file_cache::FileCache;
 pub use journal::replay::replay_journal;

@@ -21,6 +21,7 @@ use strandline_log::{Log, StorageError, StoredRecords};
 
 use super::error::FollowerAppendError;
 use super::following::FetchPosition;
+use super::group_commit::PendingSync;
 use super::isr::{IsrUpdateOutcome, LogEnds};
 use super::partition::{Partition, PartitionInner, PendingProduceAck, ReplicaRole};
 use super::waiters::PartitionWaiter;
@@ -63,7 +64,7 @@ impl Partition {
         if let Some(remote) = self.shared_state.remote() {
             remote.request_round();
         } else if log.needs_storing() && !self.is_store_requested.swap(true, Ordering::Relaxed) {
-            self.shared_state.group_commit.request(self.weak_self.clone(), log.fits_journal());
+            self.shared_state.group_commit.request(self.weak_self.clone(), log.journal_bytes());
         }
     }
 
@@ -82,13 +83,14 @@ impl Partition {
     }
 
     /// Serves a store request by syncing the log's segments. The log is not locked while it syncs.
-    pub(super) fn sync_segments(&self) {
+    pub(super) fn sync_segments(&self, pending: PendingSync) {
         let mut inner = self.inner.lock();
-        match inner.log.sync_job() {
-            Some(job) => {
-                let result = MutexGuard::unlocked(&mut inner, || job.run());
-                self.complete_store(inner, result);
-            }
+        let result = inner.log.sync_job().map(|job| MutexGuard::unlocked(&mut inner, || job.run()));
+        // Otherwise, this partition's next request would find the disk busy with the sync that has just ended.
+        drop(pending);
+
+        match result {
+            Some(result) => self.complete_store(inner, result),
             None => {
                 self.is_store_requested.store(false, Ordering::Relaxed);
                 self.publish_stored_end(inner);

@@ -5,7 +5,11 @@
 //!   request ──────────────────┤                                                      ├──▶ stored
 //!              otherwise      └─ task: a sync of one partition's segments ───────────┘
 //! ```
-//! One thread runs rounds without a timer: the next starts as soon as the previous has ended and a partition is queued.
+//! Rounds run one at a time, without a timer: the next starts as soon as the previous has ended and a partition is
+//! queued. While the disk is fast, they run on the runtime worker that appended, because the handoffs to another thread
+//! and back would cost more CPU time than the sync. On a slower disk, they run on a blocking thread, so that other
+//! requests do not wait for the disk.
+//!
 //! Tasks run in parallel on other threads, so that a large write does not delay the small ones. A partition has at most
 //! one pending request, and collects further appends in the meantime. An idle broker uses no thread.
 //!
@@ -19,13 +23,18 @@ use parking_lot::Mutex;
 use strandline_common::clock::SharedClock;
 use strandline_common::shutdown::Shutdown;
 use strandline_log::journal::{JournalPreparation, RoundEntry};
-use strandline_log::{StorageError, StoredRecords};
+use strandline_log::{MAX_JOURNALED_BYTES, StorageError, StoredRecords};
 use tokio::runtime::Handle;
 
 use super::{Partition, ReplicaManager};
 
 /// The maximum number of threads that run tasks. A file system commits concurrent syncs together.
 const MAX_TASK_THREADS: usize = 16;
+/// The most bytes of one partition that are journaled even on a busy disk. On a volume with 125 MB/s and 3,000 IOPS,
+/// writing this much twice uses as much of its capacity as the three operations of a segment's sync.
+const SMALL_WRITE_BYTES: usize = 64 << 10;
+/// The longest journal write after which the next round still runs on a runtime worker.
+const FAST_WRITE: Duration = Duration::from_micros(500);
 /// How long a round waits for a partition's lock.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(10);
 /// How long the journal's next file is not prepared after a failure.
@@ -35,6 +44,8 @@ const PREPARATION_BACKOFF: Duration = Duration::from_secs(60);
 pub(super) struct GroupCommit {
     socket_clock: SharedClock,
     queues: Mutex<Queues>,
+    /// Each [`PendingSync`] holds a reference.
+    pending_syncs: Arc<()>,
     /// Without it, work runs only when [`ReplicaManager::run_round`] or [`ReplicaManager::run_disk_task`] is called.
     threads: OnceLock<ThreadSource>,
 }
@@ -42,15 +53,23 @@ pub(super) struct GroupCommit {
 #[derive(Default)]
 struct Queues {
     next_round: Vec<Weak<Partition>>,
-    has_round_thread: bool,
+    /// Whether a worker or a thread will run `next_round`.
+    is_running_rounds: bool,
+    /// Whether the last journal write took at most [`FAST_WRITE`].
+    is_disk_fast: bool,
     tasks: VecDeque<DiskTask>,
     task_thread_count: usize,
     /// The monotonic time before which the journal's next file is not prepared.
     prepare_after: Duration,
 }
 
+/// Marks the disk as busy with a sync of segments, until it is dropped.
+pub(super) struct PendingSync {
+    _reference: Arc<()>,
+}
+
 enum DiskTask {
-    SyncSegments(Weak<Partition>),
+    SyncSegments(Weak<Partition>, PendingSync),
     /// Completes a round for a partition that was locked.
     CompleteRound(Weak<Partition>, StoredRecords),
     PrepareJournal(JournalPreparation),
@@ -64,21 +83,48 @@ struct ThreadSource {
 
 impl GroupCommit {
     pub(super) fn new(socket_clock: SharedClock) -> GroupCommit {
-        GroupCommit { socket_clock, queues: Mutex::default(), threads: OnceLock::new() }
+        GroupCommit { socket_clock, queues: Mutex::default(), pending_syncs: Arc::default(), threads: OnceLock::new() }
     }
 
-    /// Queues a partition whose log has unstored records.
-    pub(super) fn request(&self, partition: Weak<Partition>, fits_journal: bool) {
-        if !fits_journal {
-            return self.push_task(DiskTask::SyncSegments(partition));
+    /// Queues a partition whose log has unstored records. `journal_bytes` is `None` if the journal cannot store them.
+    pub(super) fn request(&self, partition: Weak<Partition>, journal_bytes: Option<usize>) {
+        if !journal_bytes.is_some_and(|bytes| self.should_journal(bytes, 0)) {
+            return self.push_sync(partition);
         }
 
         let mut queues = self.queues.lock();
         queues.next_round.push(partition);
-        if self.threads.get().is_some() && !std::mem::replace(&mut queues.has_round_thread, true) {
-            drop(queues);
+        let Some(threads) = self.threads.get() else { return };
+        if std::mem::replace(&mut queues.is_running_rounds, true) {
+            return;
+        }
+
+        let is_disk_fast = queues.is_disk_fast;
+        drop(queues);
+        if is_disk_fast && threads.runtime.metrics().num_workers() > 1 {
+            let _runtime_guard = threads.runtime.enter();
+            threads.shutdown.spawn(run_rounds_on_worker(threads.manager.clone()));
+        } else {
             self.spawn(ReplicaManager::run_rounds);
         }
+    }
+
+    /// Returns whether a write of `bytes` should join a round that already contains `round_bytes`. The journal saves
+    /// latency but writes each byte twice, so a larger write uses it only while the disk has capacity to spare.
+    fn should_journal(&self, bytes: usize, round_bytes: usize) -> bool {
+        let is_disk_busy = Arc::strong_count(&self.pending_syncs) > 1;
+        bytes <= SMALL_WRITE_BYTES || (!is_disk_busy && round_bytes + bytes <= MAX_JOURNALED_BYTES)
+    }
+
+    /// Returns whether a partition is queued. If none is, the caller must stop running rounds.
+    fn continues_rounds(&self) -> bool {
+        let mut queues = self.queues.lock();
+        queues.is_running_rounds = !queues.next_round.is_empty();
+        queues.is_running_rounds
+    }
+
+    fn push_sync(&self, partition: Weak<Partition>) {
+        self.push_task(DiskTask::SyncSegments(partition, PendingSync { _reference: self.pending_syncs.clone() }));
     }
 
     fn push_task(&self, task: DiskTask) {
@@ -118,6 +164,24 @@ impl GroupCommit {
     }
 }
 
+/// Runs rounds until no partition is queued, or hands them to a blocking thread.
+async fn run_rounds_on_worker(manager: Weak<ReplicaManager>) {
+    loop {
+        let Some(manager) = manager.upgrade() else { return };
+        let group_commit = &manager.shared_state.group_commit;
+        let is_disk_fast = group_commit.queues.lock().is_disk_fast;
+        if !is_disk_fast || manager.shared_state.stalls.try_sync_on_worker(|| manager.run_round()).is_none() {
+            return group_commit.spawn(ReplicaManager::run_rounds);
+        }
+        if !group_commit.continues_rounds() {
+            return;
+        }
+
+        // The requests that this round has woken are queued on this worker, and must not wait for the next round.
+        tokio::task::yield_now().await;
+    }
+}
+
 impl ReplicaManager {
     /// Makes this broker store records in the background. Call it on the runtime, before opening any partition.
     pub fn start_storing(self: &Arc<Self>, shutdown: Shutdown) {
@@ -127,14 +191,8 @@ impl ReplicaManager {
     }
 
     fn run_rounds(&self) {
-        loop {
+        while self.shared_state.group_commit.continues_rounds() {
             self.run_round();
-
-            let mut queues = self.shared_state.group_commit.queues.lock();
-            if queues.next_round.is_empty() {
-                queues.has_round_thread = false;
-                return;
-            }
         }
     }
 
@@ -161,17 +219,25 @@ impl ReplicaManager {
         let mut round = self.dir.journal().begin_round();
         let mut added = Vec::with_capacity(queued.len());
         for partition in queued.iter().filter_map(Weak::upgrade) {
-            let entry = partition.inner.try_lock_for(LOCK_TIMEOUT).map(|inner| round.add(&inner.log));
+            let entry = partition.inner.try_lock_for(LOCK_TIMEOUT).and_then(|inner| {
+                let should_journal = group_commit.should_journal(inner.log.journal_bytes()?, round.size());
+                should_journal.then(|| round.add(&inner.log))
+            });
             match entry {
                 Some(RoundEntry::Added(records)) => added.push((partition, records)),
                 Some(RoundEntry::NextRound) => group_commit.queues.lock().next_round.push(partition.weak_self.clone()),
-                Some(RoundEntry::NeedsSync) | None => {
-                    group_commit.push_task(DiskTask::SyncSegments(partition.weak_self.clone()));
-                }
+                Some(RoundEntry::NeedsSync) | None => group_commit.push_sync(partition.weak_self.clone()),
             }
         }
 
-        self.complete_round(round.commit(), added);
+        let began = group_commit.socket_clock.monotonic();
+        let result = round.commit();
+        if !added.is_empty() {
+            let duration = group_commit.socket_clock.monotonic().saturating_sub(began);
+            group_commit.queues.lock().is_disk_fast = duration <= FAST_WRITE;
+        }
+
+        self.complete_round(result, added);
         self.prepare_journal_if_due();
         true
     }
@@ -181,7 +247,7 @@ impl ReplicaManager {
         if let Err(error) = result {
             tracing::error!(%error, "could not write the journal: syncing each log instead");
             for (partition, _) in added {
-                group_commit.push_task(DiskTask::SyncSegments(partition.weak_self.clone()));
+                group_commit.push_sync(partition.weak_self.clone());
             }
             return;
         }
@@ -208,9 +274,9 @@ impl ReplicaManager {
         let Some(task) = group_commit.queues.lock().tasks.pop_front() else { return false };
 
         match task {
-            DiskTask::SyncSegments(partition) => {
+            DiskTask::SyncSegments(partition, pending) => {
                 if let Some(partition) = partition.upgrade() {
-                    partition.sync_segments();
+                    partition.sync_segments(pending);
                 }
             }
             DiskTask::CompleteRound(partition, records) => {

@@ -6,6 +6,8 @@
 //!
 //! Appends never occupy every worker, because a hung disk would then stop heartbeats and health checks too. When all
 //! workers but one are appending, the next append first hands its worker's tasks to another thread.
+//!
+//! A journal sync on a fast disk follows the same rules.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -24,7 +26,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 /// How often the watchdog checks for appends in progress.
 const TICK: Duration = Duration::from_millis(5);
 
-/// The number of appends that occupy a worker. It is process-wide, because embedded brokers share a runtime.
+/// The number of appends and syncs that occupy a worker. It is process-wide, because embedded brokers share a runtime.
 static OCCUPIED_WORKERS: AtomicUsize = AtomicUsize::new(0);
 
 /// Measures the duration of one broker's appends.
@@ -86,6 +88,14 @@ impl AppendStallMonitor {
         result
     }
 
+    /// Runs a short sync on this worker, under the same watch as an append. Returns `None`, without running it, if no
+    /// other worker is free.
+    pub(super) fn try_sync_on_worker<T>(&self, sync: impl FnOnce() -> T) -> Option<T> {
+        let _occupied = occupy_worker()?;
+        let _in_progress = self.begin();
+        Some(blocking::without_handoff(sync))
+    }
+
     fn begin(&self) -> InFlightAppendGuard<'_> {
         self.appends.in_progress.fetch_add(1, Ordering::SeqCst);
         if let Some(Some(watchdog)) = self.watchdog.get().or_else(|| self.start_watchdog()) {
@@ -112,14 +122,18 @@ impl Drop for AppendStallMonitor {
 
 /// Runs `append` on this thread, without occupying the runtime's last free worker.
 fn leaving_a_worker_free<T>(append: impl FnOnce() -> T) -> T {
+    match occupy_worker() {
+        Some(_occupied) => append(),
+        None => blocking::in_place(append),
+    }
+}
+
+/// Counts this worker as occupied until the guard is dropped. Returns `None` if it is the last free worker.
+fn occupy_worker() -> Option<InFlightAppendGuard<'static>> {
     let workers = Handle::try_current().map_or(usize::MAX, |runtime| runtime.metrics().num_workers());
     let occupy = |occupied: usize| (occupied + 1 < workers).then_some(occupied + 1);
-    if OCCUPIED_WORKERS.try_update(Ordering::SeqCst, Ordering::SeqCst, occupy).is_err() {
-        return blocking::in_place(append);
-    }
-
-    let _occupied = InFlightAppendGuard(&OCCUPIED_WORKERS);
-    append()
+    OCCUPIED_WORKERS.try_update(Ordering::SeqCst, Ordering::SeqCst, occupy).ok()?;
+    Some(InFlightAppendGuard(&OCCUPIED_WORKERS))
 }
 
 /// Starts the watchdog. Returns `None` if it has no other thread to wake, or cannot be started.

@@ -99,7 +99,7 @@ fn a_large_append_is_written_once() {
     let fs = MemoryFs::new();
     let (dir, mut logs) = start(&fs, 1);
     logs[0].append_as_leader(batch(&[&"x".repeat(300_000)]), 0, NOW).unwrap();
-    assert!(!logs[0].fits_journal());
+    assert_eq!(logs[0].journal_bytes(), None);
 
     let operations = fs.operations();
     sync(&mut logs[0]).unwrap();

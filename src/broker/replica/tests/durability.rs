@@ -209,6 +209,76 @@ async fn a_deferrable_append_is_stored_without_a_later_one() {
     shutdown.finish().await;
 }
 
+/// Starts a broker with `count` partitions, and a journal that has space for a round of any size below 1 MiB.
+fn start_with_journal(fs: &MemoryFs, count: i32) -> (Arc<ReplicaManager>, Vec<Arc<Partition>>) {
+    let dir = LogDir::open(FileCache::new(Arc::new(fs.clone()), 64), Path::new("/data"), "test").unwrap();
+    let manager = Arc::new(ReplicaManager::new(dir.with_journal_file_bytes(8 << 20), ManualClock::new(NOW)).unwrap());
+    let partitions: Vec<_> =
+        (0..count).map(|index| manager.open_blocking(sole_replica(index, durable())).unwrap()).collect();
+
+    for value in ["EWR", "JFK"] {
+        for partition in &partitions {
+            append(partition, value);
+        }
+        store_all(&manager);
+    }
+    (manager, partitions)
+}
+
+#[test]
+fn a_larger_write_uses_the_journal_only_while_the_disk_has_capacity_to_spare() {
+    // The KiB that each partition appends, and whether the round stores them.
+    let cases: [&[(usize, bool)]; 5] = [
+        &[(250, true)],
+        &[(120, true), (120, true)],
+        &[(120, true), (150, false), (100, false), (60, true)],
+        &[(300, false), (100, false), (60, true)],
+        &[(60, true); 8],
+    ];
+    for case in cases {
+        let fs = MemoryFs::new();
+        let (manager, partitions) = start_with_journal(&fs, case.len() as i32);
+        for (partition, (kib, _)) in partitions.iter().zip(case) {
+            append(partition, &"x".repeat(kib << 10));
+        }
+
+        manager.run_round();
+        for (partition, (_, is_journaled)) in partitions.iter().zip(case) {
+            assert_eq!(partition.high_watermark() == 3, *is_journaled, "{} of {case:?}", partition.id());
+        }
+
+        store_all(&manager);
+        let (_, recovered) = start_alone(&fs.crash(fs.operations(), &mut |_| 0), ManualClock::new(NOW), durable());
+        assert_eq!(values(&recovered), values(&partitions[0]));
+        assert!(partitions.iter().all(|partition| partition.high_watermark() == 3));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+async fn rounds_on_workers_store_concurrent_appends_before_acknowledging_them() {
+    const APPENDS: usize = 200;
+    let fs = MemoryFs::new();
+    // No time passes on the manual clock, so the disk always counts as fast.
+    let (manager, partitions) = start_with_journal(&fs, 4);
+    let shutdown = Shutdown::new();
+    manager.start_storing(shutdown.clone());
+
+    let mut producers = tokio::task::JoinSet::new();
+    for partition in partitions {
+        producers.spawn(async move {
+            for _ in 0..APPENDS {
+                let pending = append(&partition, "LGA").unwrap();
+                partition.await_replication(pending).await.unwrap();
+            }
+        });
+    }
+    producers.join_all().await;
+
+    let (_, recovered) = start_alone(&fs.crash(fs.operations(), &mut |_| 0), ManualClock::new(NOW), durable());
+    assert_eq!(values(&recovered).len(), 2 + APPENDS);
+    shutdown.finish().await;
+}
+
 #[test]
 fn a_locked_partition_does_not_delay_the_others() {
     let (manager, locked) = start_alone(&MemoryFs::new(), ManualClock::new(NOW), durable());
