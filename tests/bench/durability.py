@@ -1,8 +1,9 @@
 """Measures the cost of acknowledging only records that are on disk, beside Kafka with and without fsync.
 
-    durability.py [single] [replicated] [volume] [python] [--setups kafka,strandline] [--only REGEX] [--write]
+    durability.py [clients] [single] [replicated] [volume] [python] [--setups kafka,strandline] [--only REGEX] [--write]
 
-The data directories are in TMPDIR, whose file system should have a journal. `volume` mounts `cloud_volume.sh`.
+The data directories are in TMPDIR, whose file system should have a journal. `clients` and `volume` mount
+`cloud_volume.sh`.
 """
 
 import argparse
@@ -23,6 +24,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 import pyarrow as pa
 from capacity import LoadGenerator, Workload, compile_program, measure_brokers, median
 from clusters import SYSTEMS
+from default_producers import measure_producers
 from readme import update_readme
 from report import RUNS, cell, publish, table, times
 
@@ -51,7 +53,13 @@ WORKLOADS = {
     "Batches of 16 KB": Workload(10, 10, batch_records=150, requests_in_flight=5),
     "Batches of 1 MB": Workload(4, 4, batch_records=8000, requests_in_flight=5),
 }
-TITLES = {"single": "One broker", "replicated": "Three replicas", "volume": "One broker, 125 MB/s volume"}
+TITLES = {
+    "clients": "Default producers, 125 MB/s volume",
+    "single": "One broker",
+    "replicated": "Three replicas",
+    "volume": "One broker, 125 MB/s volume",
+}
+TABLES_ON_VOLUME = ("clients", "volume")
 #: The workloads of each table. On the volume, a broker that does not sync absorbs short bursts of batches in memory.
 SELECTIONS = {"single": "", "replicated": "^1 |1,000|16 KB", "volume": "producer"}
 VOLUME_SCRIPT = Path(__file__).with_name("cloud_volume.sh")
@@ -63,6 +71,9 @@ Rates = dict[str, dict[str, list[float]]]
 
 def measure_rates(mark: str, setups: list[str], only: str) -> Rates:
     """Run a table's workloads in TMPDIR."""
+    if mark == "clients":
+        return {name: measure_producers(SETUPS[name].system, SETUPS[name].settings, only) for name in setups}
+
     names = [name for name in WORKLOADS if re.search(SELECTIONS[mark], name) and re.search(only, name)]
     workloads = {name: WORKLOADS[name] for name in names}
 
@@ -76,9 +87,9 @@ def measure_rates(mark: str, setups: list[str], only: str) -> Rates:
     return rates
 
 
-def measure_rates_on_volume(setups: list[str], only: str) -> Rates:
+def measure_rates_on_volume(mark: str, setups: list[str], only: str) -> Rates:
     """Run this script on a new volume, and return its measurements."""
-    arguments = ["--on-volume", f"--setups={','.join(setups)}", f"--only={only}"]
+    arguments = [mark, "--on-volume", f"--setups={','.join(setups)}", f"--only={only}"]
     output = subprocess.check_output([VOLUME_SCRIPT, "125", sys.executable, __file__, *arguments])
     rates: Rates = json.loads(output.splitlines()[-1])
     return rates
@@ -197,14 +208,14 @@ def main() -> None:
     _, max_open_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (max_open_files, max_open_files))
     if options.on_volume:
-        print(json.dumps(measure_rates("volume", setups, options.only)))
+        print(json.dumps(measure_rates(options.tables[0], setups, options.only)))
         return
 
     for mark in options.tables or marks:
         if mark == "python":
             text = task_table(options.only)
-        elif mark == "volume":
-            text = rate_table(TITLES[mark], measure_rates_on_volume(setups, options.only))
+        elif mark in TABLES_ON_VOLUME:
+            text = rate_table(TITLES[mark], measure_rates_on_volume(mark, setups, options.only))
         else:
             text = rate_table(TITLES[mark], measure_rates(mark, setups, options.only))
         publish(f"durability-{mark}", text, write=options.write)

@@ -6,11 +6,13 @@ from report import ROOT, published_rows, published_section, shown, table, with_s
 
 #: The label, section and workload of each row of the first table.
 DURABILITY_ROWS = [
-    ("One broker, 1 MB batches", "durability-single", "Batches of 1 MB"),
-    ("One broker, 1,000 producers of single records", "durability-single", "1,000 producers"),
-    ("One broker, one producer that waits for each record", "durability-single", "1 producer"),
-    ("The same producer, on an imitated cloud volume", "durability-volume", "1 producer"),
-    ("Three replicas, 16 KB batches", "durability-replicated", "Batches of 16 KB"),
+    ("Java producer, on an imitated cloud volume", "durability-clients", "Java"),
+    ("confluent-kafka, on that volume", "durability-clients", "confluent-kafka"),
+    ("aiokafka, on that volume", "durability-clients", "aiokafka"),
+    ("A producer that waits for each record, on that volume", "durability-volume", "1 producer"),
+    ("Load generator, 1 MB batches", "durability-single", "Batches of 1 MB"),
+    ("Load generator, 1,000 producers of single records", "durability-single", "1,000 producers"),
+    ("Load generator, three replicas, 16 KB batches", "durability-replicated", "Batches of 16 KB"),
 ]
 FAILOVER_FAULTS = ("Killed", "Unplugged", "Hung disk")
 REPLAY_VOLUME = "125 MB/s volume"
@@ -64,7 +66,7 @@ def durability_table() -> str:
         [rates] = (row[1:4] for row in published_rows(mark) if row[0] == workload)
         rows.append([label, *(shown(float(rate.replace(",", "")) / 1000) for rate in rates)])
 
-    title = f"[Thousand 100-byte records/s]({DURABILITY})"
+    title = f"[Thousand records/s]({DURABILITY})"
     return table([title, "Apache Kafka 4.4.0, no fsync", "Kafka with fsync", "Strandline, with fsync"], rows)
 
 
