@@ -83,7 +83,7 @@ async def aiokafka(bootstrap: str, topic: str) -> float:
 
 PRODUCERS: dict[str, Callable[[str, str], float]] = {
     "Java": java,
-    "confluent-kafka": partial(confluent, is_idempotent=False),
+    "confluent-kafka, not idempotent": partial(confluent, is_idempotent=False),
     "confluent-kafka, idempotent": partial(confluent, is_idempotent=True),
     "confluent-kafka, one record per transaction": confluent_transactions,
     "aiokafka": lambda bootstrap, topic: asyncio.run(aiokafka(bootstrap, topic)),

@@ -7,7 +7,7 @@ from report import ROOT, published_rows, published_section, shown, table, with_s
 #: The label, section and workload of each row of the first table.
 DURABILITY_ROWS = [
     ("Java producer, on an imitated cloud volume", "durability-clients", "Java"),
-    ("confluent-kafka, on that volume", "durability-clients", "confluent-kafka"),
+    ("confluent-kafka, on that volume", "durability-clients", "confluent-kafka, not idempotent"),
     ("aiokafka, on that volume", "durability-clients", "aiokafka"),
     ("A producer that waits for each record, on that volume", "durability-volume", "1 producer"),
     ("Load generator, 1 MB batches", "durability-single", "Batches of 1 MB"),
